@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import time
 from collections.abc import Callable
@@ -88,6 +89,24 @@ def test_nothing_fills_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_longest_numbers_have_no_roman_form(number: Decimal) -> None:
     """They were made integers first: two seconds in which nobody else ran."""
     assert soon(lambda: number_to_char(number, "RN")) == "#" * 15
+
+
+def test_common_divisors_and_multiples_of_the_longest_numbers() -> None:
+    least = Decimal("1e-16383")
+    for other, divisor in ((LARGEST, LARGEST), (least, least), (Decimal("2.5"), Decimal("2.5"))):
+        assert soon(lambda other=other: decimals.greatest_common(LARGEST, other)) == divisor
+        assert soon(lambda other=other: decimals.least_common(LARGEST, other)) == LARGEST
+    assert soon(lambda: decimals.greatest_common(Decimal("0." + "9" * 2000), LARGEST)) == Decimal("1e-2000")
+
+
+def test_common_divisors_and_multiples_are_those_of_the_digits() -> None:
+    rng = Random(1)
+    for bits in [0, 1, 4, 30] * 50 + [30_000]:
+        common, scale = rng.getrandbits(bits), rng.randrange(4)
+        a, b = (common * rng.getrandbits(bits) * rng.choice((1, -1)) for _ in range(2))
+        given = decimals.from_digits(a, scale), decimals.from_digits(b, 0)
+        for ours, model in ((decimals.greatest_common, math.gcd), (decimals.least_common, math.lcm)):
+            assert str(ours(*given)) == str(decimals.from_digits(model(a, b * 10**scale), scale))
 
 
 def test_ordinals_of_long_numbers() -> None:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable
 from decimal import (
     ROUND_CEILING,
     ROUND_DOWN,
@@ -158,20 +157,23 @@ def numeric_precision_scale(typmod: int) -> tuple[int, int]:
 
 def greatest_common(a: Decimal, b: Decimal) -> Decimal:
     """gcd, of the digits behind the point too."""
-    return _of_digits(math.gcd, a, b)
+    if not (a.is_finite() and b.is_finite()):
+        return NAN
+    scale = max(scale_of(a), scale_of(b))
+    small, large = sorted((a.copy_abs(), b.copy_abs()))
+    # Euclid's first step is taken in decimals, which divide long numbers much faster than integers do.
+    rest = _SCALED.remainder(large, small) if small else ZERO
+    if not rest:
+        return round_to(small or large, scale)
+    return from_digits(math.gcd(*(_to_int(one.scaleb(scale, _SCALED)) for one in (small, rest))), scale)
 
 
 def least_common(a: Decimal, b: Decimal) -> Decimal:
     """lcm."""
-    return _of_digits(math.lcm, a, b)
-
-
-def _of_digits(combine: Callable[[int, int], int], a: Decimal, b: Decimal) -> Decimal:
-    if not (a.is_finite() and b.is_finite()):
-        return NAN
-    scale = max(scale_of(a), scale_of(b))
-    found = combine(int(a.scaleb(scale, _SCALED)), int(b.scaleb(scale, _SCALED)))
-    return from_digits(found, scale)
+    common = greatest_common(a, b)
+    if common.is_nan() or not common:
+        return common
+    return round_to(multiply(_SCALED.divide_int(a, common), b).copy_abs(), scale_of(common))
 
 
 def apply_numeric_typmod(value: Decimal, typmod: int) -> Decimal:
@@ -478,3 +480,13 @@ def _of_int(number: int) -> Decimal:
         return Decimal(number)
     high = _SCALED.multiply(_of_int(number >> half), _SCALED.power(_TWO, half))
     return _SCALED.add(high, _of_int(number & ((1 << half) - 1)))
+
+
+def _to_int(number: Decimal) -> int:
+    """As int() does with a whole number that is not negative, by halves for the same reason."""
+    half = number.adjusted() // 2
+    if 3 * half < PLAIN_BITS or not number:
+        return int(number)
+    high = number.scaleb(-half, _SCALED).to_integral_value(ROUND_DOWN, _SCALED)
+    low = _SCALED.subtract(number, high.scaleb(half, _SCALED))
+    return _to_int(high) * int(10**half) + _to_int(low)
