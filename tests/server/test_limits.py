@@ -7,6 +7,7 @@ import struct
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import psycopg
@@ -114,16 +115,16 @@ def test_a_wait_for_a_lock(small: str, client: psycopg.Connection) -> None:
         holder.rollback()
 
 
-def test_too_many_connections(small: str) -> None:
-    open_ones = [psycopg.connect(small) for _ in range(4)]
-    try:
+def test_too_many_connections(tmp_path: Path) -> None:
+    """On a node of its own: a client that hangs up does not wait until its place is given back, so those of other
+    tests may still count."""
+    with LocalCluster(tmp_path, 1, ["--limit=connections=4"]) as cluster, ExitStack() as stack:
+        url = cluster.nodes[0].url
+        open_ones = [stack.enter_context(psycopg.connect(url)) for _ in range(4)]
         with pytest.raises(psycopg.OperationalError, match="sorry, too many clients already"):
-            psycopg.connect(small)
+            psycopg.connect(url)
         open_ones.pop().close()
-        _until_admitted(small).close()
-    finally:
-        for each in open_ones:
-            each.close()
+        _until_admitted(url).close()
 
 
 def _until_admitted(url: str) -> psycopg.Connection:
