@@ -369,7 +369,8 @@ class RangeScript:
 
     def _do_ingest(self, command: Command) -> None:
         _, txn, token = self._txn(command)
-        self._send(api.Ingest(txn, token, self._writes(command, "age", "token")))
+        at = stamp(int(command.options["at"])) if "at" in command.options else Timestamp(0)
+        self._send(api.Ingest(txn, token, self._writes(command, "age", "token", "at"), at))
 
     def _do_validate(self, command: Command) -> None:
         name, txn, token = self._txn(command)

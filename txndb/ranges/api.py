@@ -196,14 +196,14 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Write at once, and for good, under exclusive locks: for keys that nobody can see yet. Answered by `Prepared`.
-    Since cluster version 2."""
+    """Write at once, and for good: for keys that nobody can see yet. Answered by `Prepared`. Since cluster version 2,
+    where it takes exclusive locks."""
 
     txn: TxnMeta
     token: bytes
     writes: list[Write]
-    made_once: bool = False
-    """All replicas take the versions as the leaseholder makes them. Since cluster version 3."""
+    at: Timestamp = Timestamp(0)
+    """Given: the versions' timestamp, and no lock is needed. Since cluster version 3."""
 
 
 class Bound(msgspec.Struct, frozen=True, array_like=True, tag=19):

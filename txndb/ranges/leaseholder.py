@@ -948,29 +948,30 @@ class Leaseholder:
         return api.Values(entry.token, [], Timestamp(0))
 
     def _on_ingest(self, request: api.Ingest, handle: Handle) -> api.Response | None:
-        """What is locked exclusively is written at once. A late copy finds the lock gone, so that it can undo nothing
-        that was written afterwards."""
+        """Write at once. A late copy must undo nothing that was written afterwards: with a timestamp of its own it
+        writes the same versions again; without one it needs exclusive locks, and finds them gone."""
         keys = [key for key, _ in request.writes]
-        moved = self._moved(keys)
+        ends = [min(keys), max(keys)]
+        moved = self._moved(ends)
         if moved is not None:
             return moved
-        entry = self.locks.find(request.txn.attempt, request.token)
-        if entry is None or entry.state is not EntryState.ACTIVE or not entry.holds_all_exclusive(keys):
-            return self._wounded(request.txn.attempt, "its locks were lost", request.writes[0][0])
+        if not request.at:
+            entry = self.locks.find(request.txn.attempt, request.token)
+            if entry is None or entry.state is not EntryState.ACTIVE or not entry.holds_all_exclusive(keys):
+                return self._wounded(request.txn.attempt, "its locks were lost", request.writes[0][0])
         if self._split is not None:
             self._waits.for_split(handle, request)
             return None
-        bound = self._bound(Timestamp(0))
-        if self._waits_for(bound, handle, request):
+        at = request.at or self._bound(Timestamp(0))
+        if self._waits_for(at, handle, request):
             return None
-        command = IngestCommand(self.term, self.state.descriptor.generation, bound, request.writes)
-        if request.made_once:
-            versions = mvcc.versions(request.writes, bound)
-            command = msgspec.structs.replace(
-                command, writes=[], versions=versions, lowest=min(keys), highest=max(keys)
-            )
+        generation = self.state.descriptor.generation
+        if request.at:
+            command = IngestCommand(self.term, generation, at, [], mvcc.versions(request.writes, at), *ends)
+        else:
+            command = IngestCommand(self.term, generation, at, request.writes)
         index = self._leadership.propose(command)
-        proposal = self._proposals[index] = Proposal(command, entry.attempt, None)
+        proposal = self._proposals[index] = Proposal(command, request.txn.attempt, None)
         proposal.handles.append(handle)
         return None
 
@@ -1230,7 +1231,10 @@ class Leaseholder:
 
     def _complete_ingest(self, proposal: Proposal, effect: Effect) -> None:
         assert isinstance(proposal.command, IngestCommand)
-        self._answer_all(proposal.handles, api.Prepared(proposal.command.at))
+        if effect.verdict is Verdict.TOO_OLD:
+            self._answer_all(proposal.handles, api.Wounded("it lasted longer than versions are kept"))
+        else:
+            self._answer_all(proposal.handles, api.Prepared(proposal.command.at))
 
     def _complete_bound(self, proposal: Proposal, effect: Effect) -> None:
         prepared = self.state.prepares.get(proposal.attempt)

@@ -425,6 +425,9 @@ class RangeState:
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
     def _on_ingest(self, batch: WriteBatch, entry: Entry, command: IngestCommand) -> Effect:
+        if command.versions and command.at <= self.gc_threshold:
+            # A deletion that came after it may have been collected: the row would be back.
+            return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
         self._write_versions(batch, command.writes, command.at)
         if command.versions:
             self._forget_what_is_known(command.lowest, command.highest)

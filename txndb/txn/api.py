@@ -132,11 +132,11 @@ class Txn(ReadView, Protocol):
         """Lock keys EXCLUSIVE without reading them."""
 
     async def own(self, start: bytes, end: bytes) -> bool:
-        """Lock all of [start, end) EXCLUSIVE, to write there with `ingest`; False where some members cannot do that."""
+        """Prepare to write in [start, end) with `ingest`; False where some members cannot do that."""
 
-    async def ingest(self, writes: Sequence[KeyValue]) -> None:
-        """Write at once, for good, in spans that are owned and that nobody else can know of yet: a rollback leaves it
-        there, for whoever collects garbage."""
+    async def ingest(self, writes: Sequence[KeyValue], at: Timestamp | None = None) -> None:
+        """Write at once, for good, in spans that are owned and that nobody else reads yet: a rollback leaves it there,
+        for whoever collects garbage. `at`: beneath whatever others have written there since that time."""
 
     def savepoint(self) -> int:
         """A mark in the write buffer."""

@@ -443,9 +443,9 @@ class Transaction(Reads):
                     values.update(zip(part, response.values, strict=True))
 
     async def own(self, start: bytes, end: bytes) -> bool:
-        """Lock a whole span EXCLUSIVE, to write in it with `ingest`."""
-        if self._gateway.version_in_use < 2:
-            return False
+        """Prepare to write in a span with `ingest`. Members of version 2 want all of it locked."""
+        if self._gateway.version_in_use != 2:
+            return self._gateway.version_in_use > 2
         while start < end:
             self._must_live()
             deadline_us = self._sender.deadline_us()
@@ -461,9 +461,12 @@ class Transaction(Reads):
             start = high
         return True
 
-    async def ingest(self, writes: Sequence[KeyValue]) -> None:
-        """Write at once what nobody else can see, under the locks that `own` took. It commits above that (T5)."""
+    async def ingest(self, writes: Sequence[KeyValue], at: Timestamp | None = None) -> None:
+        """Write at once what nobody else can see. It commits above that (T5)."""
         self._must_live()
+        if at is None:
+            must_be_bounded(self._gateway)
+            at = self._gateway.clock.now() if self._gateway.version_in_use >= 3 else Timestamp(0)
         deadline_us = self._sender.deadline_us()
         todo: list[api.Write] = list(writes)
         while todo:
@@ -475,8 +478,7 @@ class Transaction(Reads):
                 groups = [(descriptor, [(key, values[key]) for key in its]) for descriptor, its in found]
             todo = []
             for descriptor, pairs in groups:
-                made_once = self._gateway.version_in_use >= 3
-                request = api.Ingest(self.meta, self.token_for(descriptor), pairs, made_once)
+                request = api.Ingest(self.meta, self.token_for(descriptor), pairs, at)
                 response = await self._sender.send(pairs[0][0], request, deadline_us)
                 if isinstance(response, api.Moved):
                     todo += pairs

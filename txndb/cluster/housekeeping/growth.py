@@ -138,19 +138,19 @@ class Growth:
         stay together, and the index of ranges stays whole."""
         above = max(state.descriptor.start, META_END)
         marks: list[tuple[int, bytes]] = []
-        size = step_bytes = 0
+        size, mark_at, pause_at = 0, RANGE_BYTES_SPLIT // MARKS, STEP_BYTES
         for count, (key, value) in enumerate(self._node.engine.iterate(*state.spans()[-1]), 1):
-            if size >= (len(marks) + 1) * RANGE_BYTES_SPLIT // MARKS:
+            if size >= mark_at:
                 user_key = decode_data_key(key)[0]
                 if user_key > above:
                     above = user_key
                     marks.append((size, user_key))
+                    mark_at = (len(marks) + 1) * RANGE_BYTES_SPLIT // MARKS
                     if size > 2 * RANGE_BYTES_SPLIT:
                         break
             size += len(key) + len(value)
-            step_bytes += len(key) + len(value)
-            if count % STEP_PAIRS == 0 or step_bytes > STEP_BYTES:
-                step_bytes = 0
+            if size > pause_at or not count % STEP_PAIRS:
+                pause_at = size + STEP_BYTES
                 await asyncio.sleep(STEP_PAUSE_S)
         nearest = min(marks, key=lambda mark: abs(mark[0] - size // 2), default=None)
         return size, nearest[1] if nearest is not None else None

@@ -208,7 +208,9 @@ class WatchedReplica(Replica):
         if holder is not None and isinstance(command, fixing) and not staged:
             at = command.bound if isinstance(command, PrepareCommand | BoundCommand) else command.at
             self._promises.on_use(self._name, holder, at)
-            if not isinstance(command, DecideCommand):
+            # A decision's timestamp is the gateway's, and so is that of versions which nobody can read yet.
+            unseen = isinstance(command, IngestCommand) and command.versions
+            if not isinstance(command, DecideCommand) and not unseen:
                 self._promises.on_bound(self._name, holder, at)
         return index
 

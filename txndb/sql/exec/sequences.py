@@ -24,6 +24,8 @@ from txndb.txn.run import run
 
 BLOCK_NUMBERS: Final = 64
 ROWID_BLOCK: Final = 1024
+ROWID_BATCHES: Final = 32
+"""A load takes hidden keys for so many batches at once: each time costs a transaction, and nobody sees the gaps."""
 ROWID_SEQUENCE: Final = 0
 
 
@@ -51,7 +53,7 @@ class SequenceCache:
     async def refill(self, sequence_id: int, count: int) -> None:
         """Take a block of at least `count` numbers."""
         if sequence_id == ROWID_SEQUENCE:
-            size = max(ROWID_BLOCK, count)
+            size = max(ROWID_BLOCK, ROWID_BATCHES * count)
             first = await take_block(self._kv, ROWID_KEY, size, 1)
         else:
             # one number a call until a sequence is used in bulk would cost a transaction each

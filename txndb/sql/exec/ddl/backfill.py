@@ -9,14 +9,15 @@ garbage row written first takes it away if that never happens. The DDL deletes t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import chain, islice, zip_longest
 from operator import itemgetter
 from typing import Any
 
 import msgspec
 
 from txndb.encoding.keys import index_prefix, prefix_end
-from txndb.errors import LimitError, sql_error
+from txndb.errors import LimitError, RetryError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
@@ -41,46 +42,43 @@ CHUNKS_SENT = 4
 """Chunks on their way at once."""
 CHUNK_BYTES = 4 * 1024 * 1024
 """No more than a quarter of what the node lets a transaction write; a longer row is a chunk of its own."""
-BACKFILL_ROWS_MAX = 5_000_000
+UNIQUE_KEYS_MAX = 20_000_000
+"""They are held in memory, some hundred bytes each."""
 
 Write = tuple[bytes, bytes]
+_KEY = itemgetter(0)
 
 
 class IndexWriter:
     """Writes entries of indexes that nobody reads yet; small amounts within the transaction."""
 
-    def __init__(self, c: DdlContext, table: TableDesc, index_ids: tuple[int, ...]) -> None:
-        self.c = c
+    def __init__(self, kv: KV, txn: Txn, table: TableDesc, index_ids: tuple[int, ...]) -> None:
+        self.kv = kv
+        self.txn = txn
         self.table = table
         self.index_ids = index_ids
         self.pending: list[Write] = []
         self.pending_bytes = 0
-        self.bytes_max = min(CHUNK_BYTES, c.kv.limits.transaction_bytes // 4)
-        self.count = 0
+        self.bytes_max = min(CHUNK_BYTES, kv.limits.transaction_bytes // 4)
+        self._marks = [(garbage_key(table.id, i), b"\x01") for i in index_ids]
         self.side = False
         self.owned = False
         """Whether the transaction has the indexes to itself, and writes there at once."""
         self._writing: asyncio.Task[None] | None = None
 
-    def add(self, writes: list[Write]) -> bool:
-        """Take one row's entries; 54000 for those that INSERT would refuse. True: `flush` before the next."""
-        return self._add(writes, sum([_size(write) for write in writes]), 1)
-
     async def write(self, writes: list[Write]) -> None:
-        """Take an entry of each of some rows."""
-        size = sum([len(key) + len(value) for key, value in writes])
-        if size <= self.bytes_max // 4 and max([len(key) for key, _ in writes]) <= KEY_BYTES_MAX:
-            if self._add(writes, size, len(writes)):
+        """Take some entries; 54000 for those that INSERT would refuse."""
+        size = sum(map(len, chain.from_iterable(writes)))
+        if size <= self.bytes_max // 4 and max(map(len, map(_KEY, writes)), default=0) <= KEY_BYTES_MAX:
+            if self._add(writes, size):
                 await self.flush()
             return
         for one in writes:
-            if self.add([one]):
+            if self._add([one], _size(one)):
                 await self.flush()
 
-    def _add(self, writes: list[Write], size: int, rows: int) -> bool:
-        self.count += rows
-        if self.count > BACKFILL_ROWS_MAX:
-            raise LimitError(f"more than {BACKFILL_ROWS_MAX} rows cannot be indexed by one statement")
+    def _add(self, writes: list[Write], size: int) -> bool:
+        """True: `flush` before the next."""
         self.pending += writes
         self.pending_bytes += size
         rows_max = (SORTED_ROWS if self.owned else CHUNK_ROWS) if self.side else BUFFERED_ROWS_MAX
@@ -90,29 +88,28 @@ class IndexWriter:
         """Write what has gathered."""
         if not self.side:
             self.side = True
-            marks = [(garbage_key(self.table.id, i), b"\x01") for i in self.index_ids]
-            await write_aside(self.c.kv, marks)
+            await write_aside(self.kv, self._marks)
             # Locked until the DDL ends: else a collector takes the new entries for garbage.
-            await self.c.txn.lock([key for key, _ in marks])
+            await self.txn.lock([key for key, _ in self._marks])
             self.owned = True
             for index_id in self.index_ids:
                 start = index_prefix(self.table.id, index_id)
-                self.owned = self.owned and await self.c.txn.own(start, prefix_end(start))
+                self.owned = self.owned and await self.txn.own(start, prefix_end(start))
         pending, self.pending, self.pending_bytes = self.pending, [], 0
         if self.owned:
             await self._written()
             self._writing = asyncio.create_task(self._ingest(pending))
         else:
-            await write_aside(self.c.kv, pending)
+            await write_aside(self.kv, pending)
 
     async def _ingest(self, pending: list[Write]) -> None:
         """In order, for neighbours cost the engine less."""
-        pending.sort(key=itemgetter(0))
+        pending.sort(key=_KEY)
         chunks = iter([pending[first : first + CHUNK_ROWS] for first in range(0, len(pending), CHUNK_ROWS)])
 
         async def send() -> None:
             for chunk in chunks:
-                await self.c.txn.ingest(chunk)
+                await self.txn.ingest(chunk)
 
         await gather([send() for _ in range(CHUNKS_SENT)])
 
@@ -126,21 +123,35 @@ class IndexWriter:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
+        if kind is None:
+            await self.finish()
+        else:
+            self.abandon()
+
+    def abandon(self) -> None:
+        """The statement has failed: nothing more is sent."""
+        writing, self._writing = self._writing, None
+        if writing is not None and not writing.cancel() and not writing.cancelled():
+            writing.exception()  # the statement's own error is the one to tell
+
+    async def finish(self) -> None:
         """Write the rest; the descriptor may commit afterwards."""
-        if kind is not None:
-            if self._writing is not None:
-                self._writing.cancel()
-                await asyncio.wait([self._writing])
-            return
         if not self.side:
             for key, value in self.pending:
-                self.c.txn.put(key, value)
+                self.txn.put(key, value)
             return
         if self.pending:
             await self.flush()
         await self._written()
-        for index_id in self.index_ids:
-            self.c.txn.delete(garbage_key(self.table.id, index_id))
+        try:
+            await self.txn.check()
+        except RetryError:
+            # With the lock on the marks gone, a collector may have finished before the last entries came.
+            await self.txn.rollback()
+            await write_aside(self.kv, self._marks)
+            raise
+        for key, _ in self._marks:
+            self.txn.delete(key)
 
 
 def _size(write: Write) -> int:
@@ -161,7 +172,8 @@ async def write_aside(kv: KV, writes: list[Write]) -> None:
     await run(kv, write)
 
 
-def _duplicate(codec: TableCodec, index: IndexDesc, row: Row) -> Exception:
+def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
+    """23505 for a unique index that cannot be made."""
     names = ", ".join(codec.table.column_at(p).name for p in index.columns)
     values = []
     for position in index.columns:
@@ -179,30 +191,13 @@ def _duplicate(codec: TableCodec, index: IndexDesc, row: Row) -> Exception:
     )
 
 
-def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[Write]:
+def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
     """What a deferrable unique constraint wants to be different: the rows' own keys where a column is NULL."""
     nulls, columns = entries.nulls_distinct, entries.columns
     return [
-        (
-            entries.unique_key(row)
-            if not nulls or None not in [row[p] for p in columns]
-            else entries.full_key(row),
-            b"",
-        )
+        entries.full_key(row) if nulls and None in [row[p] for p in columns] else entries.unique_key(row)
         for row in rows
     ]
-
-
-def _known(keys: list[bytes], seen: set[bytes]) -> int | None:
-    """Add the keys to those seen; the place of the first that was among them."""
-    if len(set(keys)) == len(keys) and seen.isdisjoint(keys):
-        seen.update(keys)
-        return None
-    for place, key in enumerate(keys):
-        if key in seen:
-            return place
-        seen.add(key)
-    return None
 
 
 async def each_row(c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Any]) -> None:
@@ -219,25 +214,73 @@ async def each_row(c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], A
             await fn(codec.decode_page(page))
 
 
+class NewEntries:
+    """What rows put into indexes that were empty. Keys that must be unique are remembered, so that none is read."""
+
+    def __init__(
+        self,
+        codec: TableCodec,
+        indexes: Sequence[IndexCodec],
+        duplicate: Callable[[TableCodec, IndexDesc, Row], SqlError] = duplicate_key,
+    ) -> None:
+        self._codec = codec
+        self._indexes = indexes
+        self._duplicate = duplicate
+        self._seen: dict[bytes, None] = {}
+        """Not a set: the collector of garbage would look through it."""
+
+    def of(self, rows: list[Row]) -> list[Write]:
+        """The entries of some more rows; 23505 for the first of them whose key is taken."""
+        codec = self._codec
+        made: list[Write] = []
+        taken: list[tuple[int, IndexCodec]] = []
+        for index in self._indexes:
+            held = rows if index.where < 0 else [row for row in rows if index.holds(row)]
+            if index.primary:
+                keys = index.unique_keys(rows)
+                made += zip(keys, map(codec.encode, rows), strict=True)
+                if not codec.table.has_primary_key:
+                    continue
+            else:
+                writes = codec.entries(index, held)
+                made += writes
+                if not (index.unique or index.index.deferral):
+                    continue
+                keys = list(map(_KEY, writes)) if index.unique else _unique_keys(index, held)
+            if (place := self._known(keys)) is not None:
+                taken.append(([at for at, row in enumerate(rows) if index.holds(row)][place], index))
+        if taken:
+            at, index = min(taken, key=_KEY)
+            error = self._duplicate(codec, index.index, rows[at])
+            error.row = at
+            raise error
+        return made
+
+    def _known(self, keys: list[bytes]) -> int | None:
+        """Add the keys to those seen; the place of the first that was among them."""
+        seen, before = self._seen, len(self._seen)
+        seen.update(dict.fromkeys(keys))
+        if len(seen) > UNIQUE_KEYS_MAX:
+            raise LimitError(
+                f"one statement cannot test more than {UNIQUE_KEYS_MAX} keys for uniqueness",
+                hint="Use CREATE UNIQUE INDEX CONCURRENTLY, or load the rows in parts.",
+            )
+        if len(seen) == before + len(keys):
+            return None
+        added = list(islice(reversed(seen), len(seen) - before))[::-1]
+        return next(at for at, (key, new) in enumerate(zip_longest(keys, added)) if key != new)
+
+
 async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
     """Entries of `index` for all rows of the table."""
-    with_index = msgspec.structs.replace(table, indexes=(index,))
-    codec = TableCodec(with_index)
-    entries = codec.secondary[0]
-    seen: set[bytes] = set()
+    codec = TableCodec(msgspec.structs.replace(table, indexes=(index,)))
+    entries = NewEntries(codec, codec.secondary)
 
     async def fill(rows: list[Row]) -> None:
         for at in range(0, len(rows), PAGE_ROWS):
-            page = rows[at : at + PAGE_ROWS]
-            if entries.where >= 0 and not (page := [row for row in page if entries.holds(row)]):
-                continue
-            writes = codec.entries(entries, page)
-            keyed = writes if index.unique else _unique_keys(entries, page) if index.deferral else []
-            if keyed and (place := _known([key for key, _ in keyed], seen)) is not None:
-                raise _duplicate(codec, index, page[place])
-            await writer.write(writes)
+            await writer.write(entries.of(rows[at : at + PAGE_ROWS]))
 
-    async with IndexWriter(c, table, (index.id,)) as writer:
+    async with IndexWriter(c.kv, c.txn, table, (index.id,)) as writer:
         await each_row(c, codec, fill)
 
 
@@ -249,43 +292,24 @@ async def rewrite_table(
 ) -> None:
     """All rows of `old`, changed or as they are, under the (new) primary key and index ids of `new`."""
     source, target = TableCodec(old), TableCodec(new)
-    ids = (new.primary.id, *(i.id for i in new.indexes))
-    seen: set[bytes] = set()
-    seen_in: dict[int, set[bytes]] = {}
-    columns = [(p, new.column_at(p).name) for p in new.primary.columns]
-
-    unique = [index for index in target.secondary if index.unique or index.index.deferral]
+    indexes = (target.primary, *target.secondary)
+    entries = NewEntries(target, indexes)
 
     async def fill(rows: list[Row]) -> None:
         if change is not None:
             rows = await change(rows)
-        for index in unique if change is not None else ():
-            known = seen_in.setdefault(index.id, set())
-            held = [row for row in rows if index.holds(row)]
-            if (place := _known([key for key, _ in _unique_keys(index, held)], known)) is not None:
-                raise _duplicate(target, index.index, held[place])
-        for row in rows:
-            for position, name in columns:
-                if row[position] is None:
-                    raise sql_error(
-                        "23502",
-                        f'column "{name}" of relation "{new.name}" contains null values',
-                        schema="public",
-                        table=new.name,
-                        column=name,
-                    )
-            if len(row) != target.width:
-                raise AssertionError("a row has every position")
-            key = target.key_of(row)
-            if key in seen:
-                raise _duplicate(target, new.primary, row)
-            seen.add(key)
-            writes = [
-                (key, target.encode(row)),
-                *(target.entry(i, row) for i in target.secondary if i.holds(row)),
-            ]
-            if writer.add(writes):
-                await writer.flush()
+        for at in range(0, len(rows), PAGE_ROWS):
+            page = rows[at : at + PAGE_ROWS]
+            _must_have_keys(new, page)
+            await writer.write(entries.of(page))
 
-    async with IndexWriter(c, new, ids) as writer:
+    async with IndexWriter(c.kv, c.txn, new, tuple(index.id for index in indexes)) as writer:
         await each_row(c, source, fill)
+
+
+def _must_have_keys(table: TableDesc, rows: list[Row]) -> None:
+    for position in table.primary.columns:
+        if None in map(itemgetter(position), rows):
+            name = table.column_at(position).name
+            message = f'column "{name}" of relation "{table.name}" contains null values'
+            raise sql_error("23502", message, schema="public", table=table.name, column=name)

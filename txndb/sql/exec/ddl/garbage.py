@@ -6,12 +6,13 @@ It is not deleted in the transaction that left it, but in chunks afterwards.
 from __future__ import annotations
 
 from txndb.encoding.keys import index_prefix, prefix_end
-from txndb.errors import RetryError
+from txndb.errors import LockTimeoutError, RetryError
 from txndb.sql.catalog.store import garbage_span, parse_garbage_key
 from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.run import run
 
 GARBAGE_CHUNK_KEYS = 2000
+WAIT_US = 1_000_000
 
 
 async def collect_garbage(kv: KV, chunks_max: int = 0) -> int:
@@ -20,14 +21,18 @@ async def collect_garbage(kv: KV, chunks_max: int = 0) -> int:
     `chunks_max` bounds the work (0: all).
     """
     deleted = chunks = 0
+    start, end = garbage_span()
     while not chunks_max or chunks < chunks_max:
         snapshot = kv.snapshot()
         found: list[bytes] = []
-        async for batch in snapshot.scan(*garbage_span(), limit=1):
+        async for batch in snapshot.scan(start, end, limit=1):
             found += [key for key, _ in batch]
         if not found:
             return deleted
-        deleted += await _collect_chunk(kv, found[0])
+        try:
+            deleted += await _collect_chunk(kv, found[0])
+        except LockTimeoutError:  # it is being filled, by a transaction that may stay open for long
+            start = found[0] + b"\0"
         chunks += 1
     return deleted
 
@@ -37,6 +42,7 @@ async def _collect_chunk(kv: KV, row_key: bytes) -> int:
     next chunk begins: from the start of the index it would read every tombstone left so far."""
 
     async def delete(txn: Txn) -> int:
+        txn.lock_wait_us = WAIT_US
         (row,) = await txn.get([row_key], Lock.EXCLUSIVE)  # an index that is being filled has its row locked
         if row is None:
             return 0

@@ -32,6 +32,7 @@ from txndb.sql.plan.physical import ConstantRows, InsertPlan
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.copy.binary import HEADER, TRAILER, BinaryReader, row_writer
+from txndb.sql.session.copy.fresh import FreshTable, fresh_table
 from txndb.sql.session.copy.layout import Layout, layout_of
 from txndb.sql.session.copy.rows import ReadRows, RowReader
 from txndb.sql.session.copy.writing import header_line, line_writer
@@ -135,6 +136,7 @@ class CopyFrom:
         self.refers_to_itself = table.id in table.referenced_by
         """Then a row may refer to a later one, and all are checked at the end."""
         self.count = 0
+        self.fresh: FreshTable | None = None
         assert block.catalog is not None
         self.x = session.context.exec_context(block, block.catalog, ())
 
@@ -150,6 +152,7 @@ class CopyFrom:
         try:
             await self.session.guard.run(work, self.since_s)
         except BaseException:
+            self._stop_sending()
             if self.own:
                 await self.block.rollback()  # an interruption came from outside: nobody else would
             raise
@@ -181,8 +184,10 @@ class CopyFrom:
     async def _flush(self) -> None:
         batch = self.batch
         given = batch.rows[:BATCH_ROWS]
+        if not self.count and len(given) == BATCH_ROWS:
+            self.fresh = await fresh_table(self.block, self.insert)
         try:
-            await self.insert.insert(await self.x.call(self.stored, given), self.x)
+            await (self.fresh or self.insert).insert(await self.x.call(self.stored, given), self.x)
         except SqlError as error:
             if error.row is not None:
                 unique = error.code == "23505"
@@ -201,6 +206,8 @@ class CopyFrom:
     async def _finish(self) -> None:
         await self._take(b"", last=True)
         try:
+            if self.fresh is not None:
+                await self.fresh.writer.finish()
             await settle(self.x)
         except TxndbError as error:
             raise await self._fail(error) from None
@@ -213,7 +220,12 @@ class CopyFrom:
         """The client gave up, or took too long."""
         raise await self._fail(QueryCanceledError(f"COPY from stdin failed: {message}"))
 
+    def _stop_sending(self) -> None:
+        if self.fresh is not None:
+            self.fresh.writer.abandon()
+
     async def _fail(self, error: TxndbError) -> TxndbError:
+        self._stop_sending()
         if self.own:
             try:
                 found = await self.block.true_error(error)

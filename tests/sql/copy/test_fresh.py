@@ -1,0 +1,83 @@
+"""COPY into a table that its transaction has made or emptied: stored as it arrives, and all or nothing as ever."""
+
+import psycopg
+import pytest
+
+from txndb.tools.localcluster import LocalCluster
+
+pytestmark = pytest.mark.process
+ROWS = 6000
+LINES = "".join(f"{n}\t{-n}\n" for n in range(ROWS))
+MAKE = "CREATE TABLE t (k int PRIMARY KEY, v int UNIQUE CHECK (v <= 0))"
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    """Of a node whose transactions may hold fewer locks than the rows would take."""
+    with LocalCluster(tmp_path_factory.mktemp("fresh"), 1, [f"--limit=transaction_locks={ROWS}"]) as cluster:
+        yield cluster.nodes[0].url
+
+
+@pytest.fixture
+def client(url):
+    with psycopg.connect(url) as connection:
+        connection.execute("DROP TABLE IF EXISTS t")
+        connection.commit()
+        connection.execute(MAKE)
+        yield connection
+        connection.rollback()
+
+
+def load(connection, lines=LINES):
+    with connection.cursor().copy("COPY t FROM STDIN") as copy:
+        copy.write(lines)
+
+
+def counts(connection):
+    """By the table, and by its index."""
+    return connection.execute("SELECT count(*), (SELECT count(v) FROM t WHERE v <= 0) FROM t").fetchone()
+
+
+def test_its_transaction_goes_on_with_the_rows_and_a_collector_leaves_them(client, url):
+    load(client)
+    client.execute("DELETE FROM t WHERE k < 10")
+    with psycopg.connect(url, autocommit=True) as other:
+        other.execute("VACUUM")
+        client.commit()
+        other.execute("VACUUM")
+        assert counts(other) == (ROWS - 10, ROWS - 10)
+
+
+def test_a_rollback_brings_back_what_was_there(client):
+    client.execute("INSERT INTO t VALUES (1, -1)")
+    client.commit()
+    client.execute("TRUNCATE t")
+    load(client)
+    assert counts(client) == (ROWS, ROWS)
+    client.rollback()
+    assert counts(client) == (1, 1)
+
+
+def test_a_savepoint_takes_the_rows_back(client):
+    client.execute("SAVEPOINT s")
+    load(client, "".join(LINES.splitlines(True)[:2500]))
+    client.execute("ROLLBACK TO s")
+    assert counts(client) == (0, 0)
+
+
+@pytest.mark.parametrize("before", ["7\t-7\n", LINES], ids=["buffered", "stored"])
+def test_rows_that_are_there_already_keep_their_keys(client, before):
+    load(client, before)
+    with pytest.raises(psycopg.errors.UniqueViolation):
+        load(client)
+
+
+@pytest.mark.parametrize(
+    ("more", "constraint"),
+    [("3\t-9999\n", "t_pkey"), ("9999\t-3\n3\t-9999\n", "t_v_key"), ("9999\t1\n3\t-3\n", "t_v_check")],
+)
+def test_the_first_wrong_line_is_named(client, more, constraint):
+    with pytest.raises(psycopg.IntegrityError) as caught:
+        load(client, LINES + more)
+    assert caught.value.diag.constraint_name == constraint
+    assert f"line {ROWS + 1}" in caught.value.diag.context

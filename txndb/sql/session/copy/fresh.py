@@ -1,0 +1,52 @@
+"""COPY into a table that its own transaction has made or emptied.
+
+Nobody else knows the ids under which such a table keeps its rows. So they need no locks and no look for their keys,
+and are stored while the data arrives, as the entries of a new index are: the commit writes the descriptor alone.
+"""
+
+from __future__ import annotations
+
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.exec.context import ExecContext
+from txndb.sql.exec.ddl.backfill import IndexWriter, NewEntries
+from txndb.sql.exec.dml import Insert
+from txndb.sql.exec.operators.base import Rows
+from txndb.sql.exec.writer import has_aftermath, unique_violation
+from txndb.sql.session.block import Block
+from txndb.txn.api import KV, Txn
+
+
+class FreshTable:
+    """Takes the place of the INSERT in one COPY."""
+
+    def __init__(self, kv: KV, txn: Txn, insert: Insert) -> None:
+        codec, self._constraints = insert.codec, insert.constraints
+        indexes = (codec.primary, *codec.secondary)
+        self._entries = NewEntries(codec, indexes, unique_violation)
+        self.writer = IndexWriter(kv, txn, codec.table, tuple(index.id for index in indexes))
+
+    async def insert(self, rows: Rows, x: ExecContext) -> None:
+        """More rows; the error is that of the first one that fails."""
+        if self._constraints.generate is not None:
+            rows = await x.map(self._constraints.generate, rows)
+        bad = await self._constraints.first_violation(rows, x)
+        writes = self._entries.of(rows if bad is None else rows[: bad[0]])
+        if bad is not None:
+            bad[1].row = bad[0]
+            raise bad[1]
+        await self.writer.write(writes)
+
+
+async def fresh_table(block: Block, insert: Insert) -> FreshTable | None:
+    """The short way in, where there is one. A savepoint could not take the rows back, and whatever follows from a new
+    row could not see those that are on their way."""
+    kv, txn, codec, primary = block.services.kv, block.txn, insert.codec, insert.codec.primary
+    if txn is None or block.base is None or block.savepoints or kv.version_in_use < 3:
+        return None
+    known = block.base.by_id(codec.table.id)
+    if has_aftermath(codec.table) or (isinstance(known, TableDesc) and known.primary.id == primary.id):
+        return None
+    if not txn.may_digest(primary.start, primary.end):  # it has written there
+        return None
+    stored = [batch async for batch in txn.glance().scan(primary.start, primary.end, limit=1)]
+    return None if stored else FreshTable(kv, txn, insert)
