@@ -119,13 +119,13 @@ def test_syntax_errors(sql: str, message: str, position: int) -> None:
 @pytest.mark.parametrize(
     ("sql", "message", "position"),
     [
-        ("  CREATE OR REPLACE FUNCTION f() …", "CREATE FUNCTION is not supported yet", 3),
+        ("  CREATE OR REPLACE AGGREGATE f() …", "CREATE AGGREGATE is not supported yet", 3),
         ("CREATE USER u", "CREATE USER is not supported yet", 1),
         ("ALTER DEFAULT PRIVILEGES GRANT", "ALTER DEFAULT PRIVILEGES is not supported yet", 1),
         ("ALTER SYSTEM SET x = 1", "ALTER SYSTEM is not supported yet", 1),
         ("DROP ROLE r", "DROP ROLE is not supported yet", 1),
-        ("MERGE INTO t USING u ON true", "MERGE is not supported yet", 1),
-        ("DO $$ x $$", "DO is not supported yet", 1),
+        ("REASSIGN OWNED BY a TO b", "REASSIGN is not supported yet", 1),
+        ("LOAD $$ x $$", "LOAD is not supported yet", 1),
         ("LOCK TABLE t", "LOCK is not supported yet", 1),
         ("CREATE TABLE t (a int) PARTITION BY RANGE (a)", "PARTITION is not supported yet", 24),
         ("SELECT * FROM t TABLESAMPLE SYSTEM (1)", "TABLESAMPLE is not supported yet", 15),

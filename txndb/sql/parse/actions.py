@@ -6,8 +6,8 @@ from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions_ddl import DdlActions
 from txndb.sql.parse.actions_expr import unsupported
+from txndb.sql.parse.actions_routines import RoutineActions
 from txndb.sql.parse.copyoptions import CopySetting, copy_options
 from txndb.sql.parse.tokens import Token
 
@@ -15,7 +15,7 @@ _TRUE: Final = frozenset(("true", "on", "1", "yes"))
 _FALSE: Final = frozenset(("false", "off", "0", "no"))
 
 
-class Actions(DdlActions):
+class Actions(RoutineActions):
     # --- transactions
 
     def begin(self, pos: int, _word: None, modes: list[dict[str, Any]] | None) -> ast.Begin:

@@ -80,7 +80,7 @@ _KINDS: Final[dict[type, str]] = {
 }
 
 
-def _deferral(attributes: list[Attribute]) -> ast.Deferral:
+def deferral_of(attributes: list[Attribute]) -> ast.Deferral:
     """What they say together of when a constraint is checked; 42601 where they contradict each other."""
     names = {attribute.name for attribute in attributes}
     if names >= {"DEFERRABLE", "NOT DEFERRABLE"} or names >= {"DEFERRED", "IMMEDIATE"}:
@@ -95,7 +95,7 @@ def _with_attributes(constraint: ast.Constraint, attributes: list[Attribute]) ->
     """The constraint as they make it; 0A000 for what its kind cannot be."""
     changes: dict[str, object] = {}
     kind = _KINDS.get(type(constraint), "NOT NULL")
-    deferral = _deferral(attributes)
+    deferral = deferral_of(attributes)
     for attribute in attributes:
         field = "valid" if attribute.name == "NOT VALID" else "deferral"
         if not hasattr(constraint, field) and (attribute.name == "NOT VALID" or deferral):
@@ -517,18 +517,6 @@ class DdlActions(QueryActions):
     def create_schema_of(self, pos: int, if_not_exists: bool | None, role: Token) -> ast.CreateSchema:
         return ast.CreateSchema(None, bool(if_not_exists), role.value, pos=pos)
 
-    def create_view(
-        self,
-        pos: int,
-        or_replace: bool | None,
-        name: ast.Name,
-        columns: list[str] | None,
-        as_: Token,
-        query: ast.Query,
-    ) -> ast.CreateView:
-        text = self.sql[as_.end : self.lookahead.start]
-        return ast.CreateView(name, query, text, as_.end, tuple(columns or ()), bool(or_replace), pos=pos)
-
     def create_materialized(
         self,
         pos: int,
@@ -806,7 +794,7 @@ class DdlActions(QueryActions):
         return None
 
     def unsupported_able(self, pos: int, *_: object) -> NoReturn:
-        unsupported("triggers and rules of tables are", pos)
+        unsupported("rules of tables are", pos)
 
     def replica_identity(self, pos: int, *_: object) -> None:
         return None
@@ -815,7 +803,7 @@ class DdlActions(QueryActions):
         return ast.NoAction(None, pos=pos)
 
     def alter_constraint(self, pos: int, name: Token, attributes: list[Attribute] | None) -> ast.AlterAction:
-        return ast.AlterConstraint(name.value, _deferral(attributes or []), pos=pos)
+        return ast.AlterConstraint(name.value, deferral_of(attributes or []), pos=pos)
 
     def validate_constraint(self, pos: int, name: Token) -> ast.AlterAction:
         return ast.ValidateConstraint(name.value, pos=pos)

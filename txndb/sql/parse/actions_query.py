@@ -22,6 +22,12 @@ class Tail(NamedTuple):
     with_ties: bool = False
 
 
+class _Part(ast.Name, frozen=True, eq=False):
+    """A column of INSERT's list of which an element or a field is given."""
+
+    target: ast.Expr
+
+
 class Source(NamedTuple):
     """What INSERT inserts."""
 
@@ -342,6 +348,7 @@ class QueryActions(ExprActions):
         on_conflict: ast.OnConflict | None,
         returning: list[ast.Target] | None,
     ) -> ast.Insert:
+        parts = tuple(c.target if isinstance(c, _Part) else None for c in source.columns)
         return ast.Insert(
             table,
             alias.value if alias else None,
@@ -353,6 +360,7 @@ class QueryActions(ExprActions):
             tuple(with_ or ()),
             source.overriding,
             pos=pos,
+            parts=parts if any(parts) else (),
         )
 
     def insert_source(self, pos: int, query: ast.Query) -> Source:
@@ -360,6 +368,15 @@ class QueryActions(ExprActions):
 
     def insert_overriding(self, pos: int, overriding: str, query: ast.Query) -> Source:
         return Source([], query, overriding)
+
+    def insert_part(self, pos: int, name: str, places: list[Callable[[ast.Expr], ast.Expr]]) -> ast.Name:
+        target: ast.Expr = ast.ColumnRef((name,), pos=pos)
+        for place in places:
+            target = place(target)
+        return _Part((name,), target, pos=pos)
+
+    def field_place(self, pos: int, name: str) -> Callable[[ast.Expr], ast.Expr]:
+        return lambda base: ast.FieldSelect(base, name, pos=base.pos)
 
     def insert_column(self, pos: int, name: str) -> ast.Name:
         return ast.Name((name,), pos=pos)
@@ -486,6 +503,3 @@ class QueryActions(ExprActions):
 
     def unsupported_sample(self, pos: int, *_: object) -> NoReturn:
         unsupported("TABLESAMPLE is", pos)
-
-    def unsupported_assignment(self, pos: int, *_: object) -> NoReturn:
-        unsupported("assignment to an element or a field of a column is", pos)

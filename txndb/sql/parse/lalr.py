@@ -65,6 +65,7 @@ _JOINED: Final[dict[str, tuple[frozenset[str], str]]] = {
     "NULLS": (frozenset(("FIRST", "LAST")), "NULLS_LA"),
     "WITH": (frozenset(("TIME", "ORDINALITY")), "WITH_LA"),
     "WITHOUT": (frozenset(("TIME",)), "WITHOUT_LA"),
+    "RETURNS": (frozenset(("NULL",)), "RETURNS_LA"),
     "AS": (frozenset(("OF",)), "AS_LA"),
 }
 """Words of two meanings, told apart by the next word (as PostgreSQL's base_yylex does); AS OF needs SYSTEM too."""

@@ -60,6 +60,9 @@ class CreateView(Statement, frozen=True, eq=False):
     materialized: bool = False
     if_not_exists: bool = False
     with_data: bool = True
+    options: tuple[tuple[str, str], ...] = ()
+    """Those of WITH (…), and WITH CHECK OPTION as `check_option`."""
+    persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"
 
 
 class CreateTableAs(Statement, frozen=True, eq=False):
@@ -112,7 +115,7 @@ class AlterSequence(Statement, frozen=True, eq=False):
 class Rename(Statement, frozen=True, eq=False):
     """ALTER … RENAME TO of what is no table; `schema`: ALTER … SET SCHEMA, of tables too."""
 
-    kind: Lit["TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "SCHEMA", "TYPE"]
+    kind: Lit["TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "SCHEMA", "TYPE", "DOMAIN"]
     name: Name
     new: str
     schema: bool = False

@@ -10,6 +10,7 @@ Invariants
 
 from __future__ import annotations
 
+import re
 from collections.abc import Generator
 from functools import cache
 from typing import Final
@@ -24,9 +25,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, result_of, syntax_error, token_steps
 
-_UNSUPPORTED_FIRST: Final = words(
-    """call checkpoint cluster do import load lock merge reassign reindex security"""
-)
+_UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load lock reassign reindex security""")
 _SUPPORTED_OBJECTS: Final = {
     "create": words(
         "table index unique unlogged temp temporary local global database schema view sequence materialized type domain"
@@ -43,6 +42,8 @@ _OBJECTS: Final = words(
     language large materialized operator owned policy procedural procedure publication recursive role routine rule
     schema sequence server statistics subscription system tablespace text transform trigger trusted type user view"""
 )
+_ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
+_ROUTINES: Final = words("function procedure routine trigger constraint domain")
 _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
 
 
@@ -62,6 +63,8 @@ def parse_steps(sql: str) -> Generator[None, None, list[ast.Statement]]:
     if len(sql) > limits.STATEMENT_BYTES_MAX:
         raise sql_error("54000", f"statement is longer than {limits.STATEMENT_BYTES_MAX} bytes")
     tokens = yield from token_steps(sql)
+    if _ATOMIC.search(sql):
+        tokens = _with_atomic_bodies(sql, tokens)
     statements: list[ast.Statement] = []
     first = 0
     for at, token in enumerate(tokens):
@@ -70,6 +73,22 @@ def parse_steps(sql: str) -> Generator[None, None, list[ast.Statement]]:
                 statements.append((yield from _statement(sql, tokens[first : at + 1])))
             first = at + 1
     return statements
+
+
+def _with_atomic_bodies(sql: str, tokens: list[Token]) -> list[Token]:
+    """What stands between BEGIN ATOMIC and its END as one string: its semicolons end no statement."""
+    made: list[Token] = []
+    open_ends = 0
+    for token in tokens:
+        if not open_ends or token.kind == "EOF":
+            open_ends = int(token.kind == "ATOMIC" and bool(made) and made[-1].kind == "BEGIN")
+            made.append(token)
+            continue
+        open_ends += (token.kind == "CASE") - (token.kind == "END")
+        if not open_ends:
+            start = made[-1].end
+            made.append(Token("STRING", sql[start : token.start], start, token.end))
+    return made
 
 
 def parse_one(sql: str) -> ast.Statement:
@@ -140,7 +159,7 @@ def _refuse(tokens: list[Token]) -> None:
     while word == "create" and tokens[at].value in _CREATE_PREFIXES:
         at += 1
     kind = tokens[at]
-    if kind.value in supported or kind.value not in _OBJECTS:
+    if kind.value in supported or kind.value in _ROUTINES or kind.value not in _OBJECTS:
         return
     name = kind.value
     if kind.value in _TWO_WORDS and tokens[at + 1].kind != "EOF":

@@ -533,6 +533,8 @@ class Insert(Statement, frozen=True, eq=False):
     returning: tuple[Target, ...] = ()
     with_: tuple[CommonTable, ...] = ()
     overriding: Lit["SYSTEM", "USER"] | None = None
+    parts: tuple[Expr | None, ...] = ()
+    """By column, where any is `a[1]` or `a.f`: what of it is given."""
 
 
 class Update(Statement, frozen=True, eq=False):
@@ -551,4 +553,21 @@ class Delete(Statement, frozen=True, eq=False):
     using: tuple[FromItem, ...] = ()
     where: Expr | None = None
     returning: tuple[Target, ...] = ()
+    with_: tuple[CommonTable, ...] = ()
+
+
+class MergeWhen(Node, frozen=True, eq=False):
+    """One WHEN of a MERGE. The action names no table; None is DO NOTHING."""
+
+    matched: bool
+    condition: Expr | None
+    action: Insert | Update | Delete | None
+
+
+class Merge(Statement, frozen=True, eq=False):
+    table: Name
+    alias: str | None
+    source: FromItem
+    on: Expr
+    whens: tuple[MergeWhen, ...]
     with_: tuple[CommonTable, ...] = ()
