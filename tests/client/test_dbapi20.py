@@ -274,8 +274,10 @@ def test_sizes_and_procedures(database: Connect) -> None:
     cursor.setinputsizes((25,))
     cursor.setoutputsize(1000)
     cursor.setoutputsize(2000, 0)
-    with pytest.raises(driver.NotSupportedError):
-        cursor.callproc("lower", ("FOO",))
+    assert cursor.callproc("lower", ("FOO",)) == ("FOO",)
+    assert cursor.fetchall() == [("foo",)]
+    with pytest.raises(driver.ProgrammingError):
+        cursor.callproc("now(), lower", ("FOO",))
 
 
 def test_none_is_null(database: Connect) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import ipaddress
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
@@ -37,6 +38,19 @@ VALUES = [
     ("timestamp", datetime.datetime(2026, 2, 28, 23, 59, 59, 999999)),
     ("timestamptz", datetime.datetime(2026, 2, 28, 23, 59, 59, 120000, tzinfo=UTC)),
     ("uuid", UUID("12345678-1234-5678-1234-567812345678")),
+    ("time", datetime.time(23, 59, 59, 5)),
+    ("timetz", datetime.time(1, 2, 3, tzinfo=datetime.timezone(datetime.timedelta(hours=-5.5)))),
+    ("interval", datetime.timedelta(days=-3, microseconds=7)),
+    ("interval[]", [datetime.timedelta(1), None]),
+    ("jsonb", {"a": [1, None, "ü\\"]}),
+    ("jsonb[]", [{"a": '"'}, {}]),
+    ("inet", ipaddress.ip_address("2001:db8::1")),
+    ("inet", ipaddress.ip_interface("192.0.2.1/24")),
+    ("cidr[]", [ipaddress.ip_network("192.0.2.0/24")]),
+    ("varbit[]", ["101", ""]),
+    ("int8range", driver.Range(1, None)),
+    ("numrange[]", [driver.Range(Decimal("1.5"), Decimal(2), "(]"), driver.Range(empty=True)]),
+    ("tstzrange", driver.Range(None, datetime.datetime(2026, 1, 1, tzinfo=UTC), "()")),
 ]
 
 
@@ -199,3 +213,32 @@ def test_a_statement_that_is_too_large_says_so() -> None:
         assert caught.value.sqlstate == "54000"
         conn.rollback()
         assert conn.execute("SELECT 1").fetchone() == (1,)
+
+
+def test_arrays_of_the_databases_own_types_are_lists(database: Connect) -> None:
+    connection = database()
+    connection.execute("CREATE TYPE mood AS ENUM ('ok', '{so so}')")
+    row = connection.execute("SELECT %s::mood[], '{so so}'::mood", (["ok", None, "{so so}"],)).fetchone()
+    assert row == (["ok", None, "{so so}"], "{so so}")
+
+
+def test_json_that_is_no_object_and_its_question_mark(database: Connect) -> None:
+    connection = database()
+    row = connection.execute("SELECT %s, %s IS NULL", (driver.Json([1, "a"]), driver.Json(None))).fetchone()
+    assert row == ([1, "a"], False)
+    assert connection.execute("SELECT '{}'::jsonb ? 'a'", ()).fetchone() == (False,)
+
+
+def test_multiranges() -> None:
+    value = driver.Multirange([driver.Range(1, 3), driver.Range(5)])
+    assert loader(4451)(b"{[1,3),[5,)}") == value
+    assert adapt(value) == (0, b'{["1","3"),["5",)}')
+
+
+def test_a_prepared_statement_follows_its_own_connections_alter(database: Connect) -> None:
+    connection = database()
+    connection.execute("CREATE TABLE everything AS SELECT 1 AS a")
+    for _ in range(3):
+        connection.execute("SELECT * FROM everything WHERE a = %s", (1,))
+    connection.execute("ALTER TABLE everything ADD b INT")
+    assert connection.execute("SELECT * FROM everything WHERE a = %s", (1,)).fetchall() == [(1, None)]

@@ -35,6 +35,7 @@ from txndb.client.values import (
     Timestamp,
     TimestampFromTicks,
 )
+from txndb.client.wrapped import Json, Multirange, Range
 
 apilevel = "2.0"
 threadsafety = 2
@@ -57,9 +58,12 @@ __all__ = [
     "IntegrityError",
     "InterfaceError",
     "InternalError",
+    "Json",
+    "Multirange",
     "NotSupportedError",
     "OperationalError",
     "ProgrammingError",
+    "Range",
     "Time",
     "TimeFromTicks",
     "Timestamp",

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 
 from txndb.client.errors import Error, OperationalError, from_node, lost
 from txndb.client.target import Target
+from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
 
@@ -41,7 +42,7 @@ class Dialer(Protocol):
 
     @property
     def where(self) -> str: ...
-    def open(self, settings: dict[str, str]) -> Wire: ...
+    async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire: ...
     def share(self) -> Dialer: ...
     def close(self) -> None: ...
 
@@ -59,14 +60,14 @@ class TcpDialer:
         host, port = self._target.hosts[self._first]
         return f"{self._target.user}@{host}:{port}/{self._target.database}"
 
-    def open(self, settings: dict[str, str]) -> Wire:
+    async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
         """A started conversation with the first host that answers; the last refusal when none does."""
         hosts = self._target.hosts
         failure: Error | None = None
         for offset in range(len(hosts)):
             index = (self._first + offset) % len(hosts)
             try:
-                wire = self._open_host(hosts[index], settings)
+                wire = await self._open_host(hosts[index], settings, waiter)
             except OSError as error:
                 host, port = hosts[index]
                 failure = lost(f"cannot connect to {host}:{port}: {error.strerror or error}", "08001")
@@ -80,7 +81,7 @@ class TcpDialer:
         assert failure is not None
         raise failure
 
-    def _open_host(self, host: tuple[str, int], settings: dict[str, str]) -> Wire:
+    async def _open_host(self, host: tuple[str, int], settings: dict[str, str], waiter: Waiter) -> Wire:
         target = self._target
 
         def dial() -> socket.socket:
@@ -92,9 +93,9 @@ class TcpDialer:
                     made.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
             return made
 
-        sock = dial()
-        wire = Wire(sock, dial)
-        wire.start(target.user, target.password, {"database": target.database, **settings})
+        sock = await waiter.call(dial, socket.socket.close)
+        wire = Wire(sock, dial, waiter)
+        await wire.start(target.user, target.password, {"database": target.database, **settings})
         sock.settimeout(None)
         return wire
 
@@ -148,16 +149,19 @@ class EmbeddedDialer:
         """user@embedded/database."""
         return f"{self._target.user}@embedded/{self._target.database}"
 
-    def open(self, settings: dict[str, str]) -> Wire:
+    async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
         """A started conversation with the node."""
         shared = self._shared
         if shared is None:
             raise lost("the connection is closed", "08003")
         try:
-            wire = Wire(shared.node.connect(), shared.node.connect, local=True)
+            sock = await waiter.call(shared.node.connect, socket.socket.close)
         except TxndbError as error:
             raise from_node(error) from error
-        wire.start(self._target.user, self._target.password, {"database": self._target.database, **settings})
+        wire = Wire(sock, shared.node.connect, waiter, local=True)
+        await wire.start(
+            self._target.user, self._target.password, {"database": self._target.database, **settings}
+        )
         return wire
 
     def share(self) -> EmbeddedDialer:

@@ -9,9 +9,11 @@ from typing import Any, Final
 
 from txndb.client.errors import ProgrammingError
 
+Parameters = Sequence[Any] | Mapping[str, Any]
+
 _PIECE: Final = re.compile(
     r"""
-    (?P<skip> [eE]'(?:[^'\\]|\\.|'')*' | '(?:[^']|'')*' | "(?:[^"]|"")*"
+    (?P<skip> \b[eE]'(?:[^'\\]|\\.|'')*' | '(?:[^']|'')*' | "(?:[^"]|"")*"
         | \$(?P<tag>[A-Za-z_][A-Za-z_0-9]*|)\$ .*? \$(?P=tag)\$ | --[^\n]* | /\*.*?\*/ )
     | (?P<escape> %% )
     | %\((?P<name>[^)]+)\)s
@@ -23,14 +25,21 @@ _PIECE: Final = re.compile(
 )
 
 
+def place(sql: str, style: str, parameters: Parameters) -> tuple[str, Sequence[Any]]:
+    """The statement with $n, and the values in that order."""
+    text, sources = convert(sql, style, len(parameters) > 0 and not isinstance(parameters, Mapping))
+    return text, arrange(sources, parameters)
+
+
 @lru_cache(maxsize=1024)
-def convert(sql: str, style: str) -> tuple[str, tuple[str | None, ...]]:
+def convert(sql: str, style: str, positional: bool = True) -> tuple[str, tuple[str | None, ...]]:
     """The statement with $n, and where each parameter comes from: a name, or None for the next of a sequence.
 
     Quoted strings are left alone, but for %% in pyformat, which means % there too. `style` is pyformat or qmark; a
-    pyformat statement without any percent placeholder but with question marks is read as qmark.
+    pyformat statement without any percent placeholder but with question marks is read as qmark, if there are
+    `positional` values: otherwise they are operators of JSONB.
     """
-    if style == "pyformat" and "?" in sql and not re.search(r"%(?:s|\()", sql):
+    if positional and style == "pyformat" and "?" in sql and not re.search(r"%(?:s|\()", sql):
         style = "qmark"
     out: list[str] = []
     sources: list[str | None] = []
@@ -73,7 +82,7 @@ def _place(piece: re.Match[str], style: str, sources: list[str | None], numbers:
     return f"${numbers[name]}"
 
 
-def arrange(sources: tuple[str | None, ...], parameters: Sequence[Any] | Mapping[str, Any]) -> Sequence[Any]:
+def arrange(sources: tuple[str | None, ...], parameters: Parameters) -> Sequence[Any]:
     """The values in the order of $1, $2, …"""
     if isinstance(parameters, Mapping):
         missing = [name for name in sources if name is not None and name not in parameters]
@@ -91,3 +100,10 @@ def arrange(sources: tuple[str | None, ...], parameters: Sequence[Any] | Mapping
             f"the statement has {len(sources)} placeholders but {len(parameters)} parameters were given"
         )
     return parameters
+
+
+def call_of(name: str, count: int) -> str:
+    """The query that calls a function with so many parameters; question marks are understood in both styles."""
+    if re.fullmatch(r'(?:(?:\w+|"[^"%]+")\.)?(?:\w+|"[^"%]+")', name) is None:
+        raise ProgrammingError(f"{name!r} is not the name of a function")
+    return f"SELECT * FROM {name}({', '.join('?' * count)})"

@@ -8,13 +8,14 @@ during COMMIT is not: its outcome is unknown to us and the error says so (08007)
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
-from txndb.client.connection import Connection
+from txndb.client.connection import Connection, ConnectionState
 from txndb.client.errors import Error, ProgrammingError
 
 ATTEMPTS_MAX: Final = 20
@@ -25,53 +26,72 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 
+class Replays:
+    """Whether and when one transaction is tried again."""
+
+    def __init__(self, attempts: int) -> None:
+        if attempts < 1:
+            raise ProgrammingError("attempts must be at least 1")
+        self._attempts = attempts
+        self._failures = 0
+
+    def allow(self, error: BaseException | None) -> bool:
+        """An attempt has failed: whether another one may follow."""
+        self._failures += 1
+        if self._failures >= self._attempts or not isinstance(error, Error):
+            return False
+        return error.retryable or error.sqlstate in ("08006", "08003", "57P01")
+
+    def pause_s(self) -> float:
+        """By chance, so that those who lost together do not come back together."""
+        return min(PAUSE_MAX_S, PAUSE_FIRST_S * (1 << min(self._failures, 30))) * random.random()
+
+
+@contextlib.contextmanager
+def without_autocommit(conn: ConnectionState) -> Iterator[None]:
+    """Around all attempts. Two at once would share one transaction, and each commit half of the other's work."""
+    if conn.in_transaction or not conn.replaying.acquire(blocking=False):
+        raise ProgrammingError("run_transaction needs a connection that is not in a transaction")
+    autocommit = conn.autocommit
+    try:
+        conn.autocommit = False
+        yield
+    finally:
+        conn.replaying.release()
+        if not conn.closed and not conn.in_transaction:
+            conn.autocommit = autocommit
+
+
+@contextlib.contextmanager
+def leaving(conn: ConnectionState) -> Iterator[None]:
+    """Around a rollback: where the connection is lost meanwhile the transaction is over as well."""
+    try:
+        yield
+    except Error:
+        if conn.in_transaction:
+            raise
+
+
 def run_transaction(conn: Connection, fn: Callable[[Connection], T], *, attempts: int = ATTEMPTS_MAX) -> T:
     """Run `fn(conn)` in a transaction and commit it, replaying both while that may help. Gives what `fn` gave.
 
     `fn` must not commit, and may be called several times: what it does beside the database happens each time. Any
     exception that is not retryable rolls back and goes on; after `attempts` the last retryable error does.
     """
-    if attempts < 1:
-        raise ProgrammingError("attempts must be at least 1")
-    if conn.in_transaction:
-        raise ProgrammingError("run_transaction needs a connection that is not in a transaction")
-    autocommit = conn.autocommit
-    conn.autocommit = False
-    try:
-        attempt = 1
+    replays = Replays(attempts)
+    with without_autocommit(conn):
         while True:
-            failure = None
             try:
                 outcome = fn(conn)
                 conn.commit()
-            except Error as error:
-                if attempt >= attempts or not _replayable(error):
-                    raise
-                failure = error
-            else:
                 return outcome
+            except Error as error:
+                if not replays.allow(error):
+                    raise
             finally:
-                _leave(conn)
-            if failure is not None:
-                time.sleep(min(PAUSE_MAX_S, PAUSE_FIRST_S * 2**attempt) * random.random())
-                attempt += 1
-    finally:
-        if not conn.closed and not conn.in_transaction:
-            conn.autocommit = autocommit
-
-
-def _leave(conn: Connection) -> None:
-    """End what is open. Where the connection is lost meanwhile the transaction is over as well."""
-    if conn.in_transaction:
-        try:
-            conn.rollback()
-        except Error:
-            if conn.in_transaction:
-                raise
-
-
-def _replayable(error: Error) -> bool:
-    return error.retryable or error.sqlstate in ("08006", "08003", "57P01")
+                with leaving(conn):
+                    conn.rollback()
+            time.sleep(replays.pause_s())
 
 
 def transaction(

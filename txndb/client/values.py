@@ -1,24 +1,15 @@
-"""Python values to parameters and results to Python values, by type OID; PEP 249's type objects and constructors.
+"""Python values to parameters; PEP 249's type objects and constructors. `docs/python.md` has the table of types.
 
 Parameters travel as text with a type OID where Python's type says it (str and None leave it to the server), bytes as
-binary. Results arrive as text. Integers take the smallest of int4, int8 and numeric that holds them, so that functions
-declared for integer are found.
-
-| Python | PostgreSQL |
-|---|---|
-| bool int float Decimal | boolean, integer or bigint or numeric, double precision, numeric |
-| str bytes/bytearray/memoryview UUID | untyped text, bytea, uuid |
-| date datetime (naive, aware) timedelta | date, timestamp, timestamptz, interval |
-| list/tuple | array of the first element's type |
-
-Results: the same the other way; time zones as fixed offsets; arrays as lists; any other type as str. Dates outside
-Python's years 1–9999 (infinity too) raise DataError when fetched: no Python value means them.
+binary. Integers take the smallest of int4, int8 and numeric that holds them, so that functions declared for integer are
+found.
 """
 
 from __future__ import annotations
 
 import datetime
-import re
+import ipaddress
+import json
 import time
 from collections.abc import Callable
 from decimal import Decimal
@@ -26,6 +17,9 @@ from typing import Any, Final
 from uuid import UUID
 
 from txndb.client.errors import DataError, NotSupportedError
+from txndb.client.loading import loader as loader
+from txndb.client.oids import ARRAY_OF
+from txndb.client.wrapped import Json, Multirange, Range
 
 BYTEA_OID: Final = 17
 
@@ -66,6 +60,7 @@ def _timedelta(value: datetime.timedelta) -> Adapted:
 
 def _list(value: list[Any] | tuple[Any, ...]) -> Adapted:
     oid = 0
+    nested = False
     parts = []
     for item in value:
         item_oid, raw = adapt(item)
@@ -74,12 +69,9 @@ def _list(value: list[Any] | tuple[Any, ...]) -> Adapted:
             continue
         oid = max(oid, item_oid, key=_width)
         text = "\\x" + raw.hex() if item_oid == BYTEA_OID else raw.decode()
-        if isinstance(item, list | tuple):
-            parts.append(text)
-        else:
-            parts.append('"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"')
-    nested = bool(value) and isinstance(value[0], list | tuple)
-    return (oid if nested else _ARRAY_OF.get(oid, 0)), ("{" + ",".join(parts) + "}").encode()
+        nested = isinstance(item, list | tuple) and not isinstance(item, Multirange)
+        parts.append(text if nested else _quoted(text))
+    return (oid if nested else ARRAY_OF.get(oid, 0)), ("{" + ",".join(parts) + "}").encode()
 
 
 def _width(oid: int) -> int:
@@ -87,34 +79,56 @@ def _width(oid: int) -> int:
     return 19 if oid == 23 else oid  # int4 has a higher oid than int8
 
 
-_ARRAY_OF: Final = {
-    16: 1000,
-    17: 1001,
-    20: 1016,
-    23: 1007,
-    25: 1009,
-    701: 1022,
-    1082: 1182,
-    1114: 1115,
-    1184: 1185,
-    1700: 1231,
-    2950: 2951,
-}
+def _json(value: object) -> bytes:
+    try:
+        return json.dumps(value, allow_nan=False).encode()
+    except (TypeError, ValueError) as error:
+        raise DataError(f"the value cannot be written as JSON: {error}", sqlstate="22P02") from None
+
+
+def _range(value: Range[Any]) -> Adapted:
+    """Untyped: whole numbers may bound three types of ranges, and no cast leads from one to another."""
+    if value.empty:
+        return 0, b"empty"
+    bounds = (adapt(value.lower)[1], adapt(value.upper)[1])
+    inner = ",".join("" if raw is None else _quoted(raw.decode()) for raw in bounds)
+    return 0, (value.bounds[0] + inner + value.bounds[1]).encode()
+
+
+def _multirange(value: Multirange[Any]) -> Adapted:
+    return 0, b"{" + b",".join(_range(part)[1] or b"" for part in value) + b"}"
+
+
+def _quoted(text: str) -> str:
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def _as_text(oid: int) -> Callable[[object], Adapted]:
+    return lambda value: (oid, str(value).encode())
+
 
 _ADAPTERS: Final[dict[type, Callable[[Any], Adapted]]] = {
     int: _int,
     str: _str,
     bool: lambda value: (16, b"t" if value else b"f"),
-    float: lambda value: (701, repr(value).encode()),
-    Decimal: lambda value: (1700, str(value).encode()),
+    float: lambda value: (701, float.__repr__(value).encode()),
+    Decimal: _as_text(1700),
     bytes: lambda value: (BYTEA_OID, value),
     bytearray: lambda value: (BYTEA_OID, bytes(value)),
     memoryview: lambda value: (BYTEA_OID, bytes(value)),
     datetime.datetime: _datetime,
     datetime.date: lambda value: (1082, value.isoformat().encode()),
     datetime.timedelta: _timedelta,
-    datetime.time: lambda value: (1083, value.isoformat().encode()),
-    UUID: lambda value: (2950, str(value).encode()),
+    datetime.time: lambda value: (1083 if value.utcoffset() is None else 1266, value.isoformat().encode()),
+    UUID: _as_text(2950),
+    ipaddress.IPv4Address: _as_text(869),
+    ipaddress.IPv6Address: _as_text(869),
+    ipaddress.IPv4Network: _as_text(650),
+    ipaddress.IPv6Network: _as_text(650),
+    dict: lambda value: (3802, _json(value)),
+    Json: lambda value: (3802, _json(value.value)),
+    Range: _range,
+    Multirange: _multirange,
     list: _list,
     tuple: _list,
     type(None): lambda value: (0, None),
@@ -130,110 +144,6 @@ def adapt(value: object) -> Adapted:
                 return _ADAPTERS[base](value)
         raise NotSupportedError(f"cannot send a value of type {type(value).__name__}", sqlstate="0A000")
     return adapter(value)
-
-
-# results
-
-
-def _load_bytes(raw: bytes) -> bytes:
-    if raw[:2] != b"\\x":
-        raise DataError(f"bytea output is not hexadecimal: {raw[:20]!r}")
-    return bytes.fromhex(raw[2:].decode())
-
-
-def _load_date(raw: bytes) -> datetime.date:
-    try:
-        return datetime.date.fromisoformat(raw.decode())
-    except ValueError:
-        raise DataError(f"no Python date means {raw.decode()}", sqlstate="22008") from None
-
-
-def _load_timestamp(raw: bytes) -> datetime.datetime:
-    try:
-        return datetime.datetime.fromisoformat(raw.decode())
-    except ValueError:
-        raise DataError(f"no Python datetime means {raw.decode()}", sqlstate="22008") from None
-
-
-_INTERVAL: Final = re.compile(
-    r"(?:(-?\+?\d+) years? ?)?(?:(-?\+?\d+) mons? ?)?(?:(-?\+?\d+) days? ?)?"
-    r"(?:([-+]?)(\d+):(\d\d):(\d\d)(?:\.(\d{1,6}))?)?$"
-)
-
-
-def _load_interval(raw: bytes) -> datetime.timedelta:
-    found = _INTERVAL.match(raw.decode())
-    if found is None:
-        raise DataError(f"no Python timedelta means {raw.decode()}", sqlstate="22015")
-    years, months, days, sign, hours, minutes, seconds, fraction = found.groups()
-    day_count = int(years or 0) * 365 + int(months or 0) * 30 + int(days or 0)
-    clock = datetime.timedelta(
-        hours=int(hours or 0),
-        minutes=int(minutes or 0),
-        seconds=int(seconds or 0),
-        microseconds=int((fraction or "0").ljust(6, "0")),
-    )
-    return datetime.timedelta(days=day_count) + (-clock if sign == "-" else clock)
-
-
-_ARRAY_TOKEN: Final = re.compile(r'[{},]|"((?:[^"\\]|\\.)*)"|[^{},"]+')
-
-
-def _load_array(element: Callable[[bytes], Any]) -> Callable[[bytes], list[Any]]:
-    def load(raw: bytes) -> list[Any]:
-        root: list[Any] = []
-        stack = [root]
-        text = raw.decode()
-        for token in _ARRAY_TOKEN.finditer(text[text.index("{") :]):
-            piece = token[0]
-            if piece == "{":
-                inner: list[Any] = []
-                stack[-1].append(inner)
-                stack.append(inner)
-            elif piece == "}":
-                stack.pop()
-            elif token[1] is not None:
-                stack[-1].append(element(re.sub(r"\\(.)", r"\1", token[1]).encode()))
-            elif piece != ",":
-                stack[-1].append(None if piece == "NULL" else element(piece.encode()))
-        loaded: list[Any] = root[0]
-        return loaded
-
-    return load
-
-
-_LOADERS: Final[dict[int, Callable[[bytes], Any]]] = {
-    16: lambda raw: raw == b"t",
-    17: _load_bytes,
-    20: int,
-    21: int,
-    23: int,
-    26: int,
-    700: float,
-    701: float,
-    1082: _load_date,
-    1083: lambda raw: datetime.time.fromisoformat(raw.decode()),
-    1114: _load_timestamp,
-    1184: _load_timestamp,
-    1186: _load_interval,
-    1700: lambda raw: Decimal(raw.decode()),
-    2950: lambda raw: UUID(raw.decode()),
-}
-_ARRAY_LOADERS: Final = {
-    array: _load_array(_LOADERS.get(oid, bytes.decode)) for oid, array in _ARRAY_OF.items()
-}
-_VECTORS: Final = {1005: 21, 1028: 26, 1015: 1043, 1014: 1042, 1003: 19, 1021: 700, 1002: 18}
-_ALL_LOADERS: Final = (
-    _LOADERS
-    | _ARRAY_LOADERS
-    | {a: _load_array(_LOADERS.get(oid, bytes.decode)) for a, oid in _VECTORS.items()}
-)
-
-
-def loader(type_oid: int) -> Callable[[bytes], Any]:
-    """The function from a result's text form to its Python value."""
-    found: Callable[[bytes], Any] = _ALL_LOADERS.get(type_oid, bytes.decode)
-    return found
 
 
 # PEP 249's constructors and type objects
@@ -285,5 +195,5 @@ class TypeObject:
 STRING: Final = TypeObject("STRING", (18, 19, 25, 1042, 1043, 705, 2275))
 BINARY: Final = TypeObject("BINARY", (17,))
 NUMBER: Final = TypeObject("NUMBER", (20, 21, 23, 700, 701, 1700))
-DATETIME: Final = TypeObject("DATETIME", (1082, 1083, 1114, 1184, 1186))
+DATETIME: Final = TypeObject("DATETIME", (1082, 1083, 1114, 1184, 1186, 1266))
 ROWID: Final = TypeObject("ROWID", (26,))

@@ -1,10 +1,10 @@
-"""One conversation with a server over a blocking socket: start-up, requests, answers gathered up to ReadyForQuery.
+"""One conversation with a server over a socket: start-up, requests, answers gathered up to ReadyForQuery.
 
 `Wire` knows pgwire messages and nothing of cursors or transactions. Invariants:
 1. After `roundtrip` returns or raises a server's error the server waits for us (ReadyForQuery was read); after any
    other exception the wire is closed and stays closed.
-2. An interrupted wait (Ctrl-C) cancels the running statement, reads its answers to the end and only then lets the
-   interrupt go on, so the conversation stays in step.
+2. An interrupted wait (Ctrl-C, a cancelled task) cancels the running statement, reads its answers to the end and only
+   then lets the interrupt go on, so the conversation stays in step.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import errno
 import select
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from txndb.client.errors import (
@@ -26,6 +26,7 @@ from txndb.client.errors import (
     from_fields,
     lost,
 )
+from txndb.client.waiting import BLOCKING, Waiter, poll
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 
@@ -38,12 +39,18 @@ CANCEL_TIMEOUT_S: Final = 10.0
 Dial = Callable[[], socket.socket]
 """Opens a new connection to the same server."""
 
+NextChunk = Callable[[], Awaitable[bytes | None]]
+"""Gives the data of a COPY piece by piece, then None."""
 
-def _ready(sock: socket.socket, events: int, timeout_ms: int | None = None) -> int:
-    """Wait for one of the events of poll(2); those that came, 0 after the timeout. `select` knows 1,024 files only."""
-    poller = select.poll()
-    poller.register(sock, events)
-    return sum(seen for _, seen in poller.poll(timeout_ms))
+
+def chunks_of(chunks: Iterable[bytes]) -> NextChunk:
+    """For data that need not be awaited."""
+    left = iter(chunks)
+
+    async def next_chunk() -> bytes | None:
+        return next(left, None)
+
+    return next_chunk
 
 
 class Answer:
@@ -62,7 +69,10 @@ class Answer:
 class Wire:
     """See the module's specification."""
 
-    def __init__(self, sock: socket.socket, dial: Dial, *, local: bool = False) -> None:
+    def __init__(
+        self, sock: socket.socket, dial: Dial, waiter: Waiter = BLOCKING, *, local: bool = False
+    ) -> None:
+        self._waiter = waiter
         self._sock: socket.socket | None = sock
         self._dial = dial
         self._local = local
@@ -71,6 +81,7 @@ class Wire:
         self.parameters: dict[str, str] = {}
         self.status = "I"
         self.notices: list[dict[str, str]] = []
+        self.notifications: list[backend.NotificationResponse] = []
         self._key = (0, 0)
         self._copying: _Reader | None = None
         """Of the COPY … TO STDOUT that is being read: what else is asked would get its answers."""
@@ -80,13 +91,14 @@ class Wire:
         """Nothing can be sent any more."""
         return self._sock is None
 
-    def start(self, user: str, password: str, parameters: dict[str, str]) -> None:
+    async def start(self, user: str, password: str, parameters: dict[str, str]) -> None:
         """The start-up conversation; raises the server's refusal."""
-        self._send(frontend.startup({"user": user, **parameters}))
+        await self._send(frontend.startup({"user": user, **parameters}))
         try:
-            for message in self._messages():
+            while True:
+                message = await self._next_message()
                 if isinstance(message, backend.Authentication):
-                    self._authenticate(message, password)
+                    await self._authenticate(message, password)
                 elif isinstance(message, backend.ReadyForQuery):
                     self.status = message.status
                     return
@@ -98,13 +110,13 @@ class Wire:
             self.close()
             raise
 
-    def _authenticate(self, message: backend.Authentication, password: str) -> None:
+    async def _authenticate(self, message: backend.Authentication, password: str) -> None:
         if message.code == 0:
             return
         if message.code == 3:
             if not password:
                 raise InterfaceError("the server asks for a password and none was given", sqlstate="28P01")
-            self._send(frontend.password(password.encode() + b"\0"))
+            await self._send(frontend.password(password.encode() + b"\0"))
             return
         raise NotSupportedError(f"the server asks for authentication method {message.code}", sqlstate="0A000")
 
@@ -112,48 +124,46 @@ class Wire:
         """Leave; the server rolls back what is open."""
         if self._sock is not None:
             with contextlib.suppress(OSError):
-                self._sock.send(frontend.TERMINATE)
-            self._sock.close()
-            self._sock = None
+                self._sock.send(frontend.TERMINATE, socket.MSG_DONTWAIT)
+            self._drop()
 
     def alive(self) -> bool:
         """False when the server has already said goodbye or the socket is dead: nothing was sent that it lost."""
         sock = self._sock
         if sock is None or self._local:  # a server in this process does not go away unnoticed
             return sock is not None
-        if not _ready(sock, select.POLLIN, 0):
-            return True
         try:
-            data = sock.recv(RECEIVE_BYTES, socket.MSG_DONTWAIT)
+            while self._has_input_now(sock):  # the end may stand behind notifications
+                self._read_more(sock)
         except OSError:
-            data = b""
-        if data:
-            self._pending.extend(self._parser.feed(data))
-            if not any(isinstance(message, backend.ErrorResponse | Malformed) for message in self._pending):
-                return True
-        self._drop()
-        return False
+            self._drop()
+        if self._pending and any(isinstance(m, backend.ErrorResponse | Malformed) for m in self._pending):
+            self._drop()
+        return not self.closed
 
-    def cancel(self) -> None:
+    def _has_input_now(self, sock: socket.socket) -> bool:
+        return bool(poll(sock, select.POLLIN, 0))
+
+    async def cancel(self) -> None:
         """Ask the server, over another connection, to end what runs here with 57014."""
-        with self._dial() as sock:
+        with await self._waiter.call(self._dial, socket.socket.close) as sock:
             sock.sendall(frontend.cancel_request(*self._key))
-            with contextlib.suppress(OSError):
-                sock.recv(1)
+            # The server hangs up when it has done it: no later statement is hit.
+            await self._waiter.ready(sock, select.POLLIN, sock.gettimeout())
 
     def _drop(self) -> None:
         if self._sock is not None:
-            self._sock.close()
+            self._waiter.close(self._sock)
             self._sock = None
 
-    def _send(self, data: bytes) -> None:
+    async def _send(self, data: bytes) -> None:
         if self._sock is None:
             raise lost("the connection is closed", "08003")
         try:
-            if len(data) <= SEND_BYTES_WHOLE:
+            if self._waiter.blocks and len(data) <= SEND_BYTES_WHOLE:
                 self._sock.sendall(data)
             else:
-                self._send_and_read(self._sock, data)
+                await self._send_and_read(self._sock, data)
         except OSError as error:
             farewell = self._farewell()
             raise farewell or lost(f"the connection was lost: {error.strerror or error}") from error
@@ -161,20 +171,21 @@ class Wire:
             self._drop()
             raise
 
-    def _send_and_read(self, sock: socket.socket, data: bytes) -> None:
+    async def _send_and_read(self, sock: socket.socket, data: bytes) -> None:
         """Send what may exceed the sockets' buffers. Answers are read meanwhile: a server that cannot get rid of them
         stops reading, and both would wait for ever."""
         left = memoryview(data)
-        while left:
-            events = _ready(sock, select.POLLIN | select.POLLOUT)
-            if events & select.POLLOUT:
-                with contextlib.suppress(BlockingIOError):
-                    left = left[sock.send(left, socket.MSG_DONTWAIT) :]
+        while True:
+            with contextlib.suppress(BlockingIOError):
+                left = left[sock.send(left, socket.MSG_DONTWAIT) :]
+            if not left:
+                return
+            events = await self._waiter.ready(sock, select.POLLIN | select.POLLOUT, None)
             if events & ~select.POLLOUT:
                 self._read_more(sock)
 
     def _read_more(self, sock: socket.socket) -> None:
-        """Read what is there. The end of the connection is an error: something is left to be sent."""
+        """Read what is there. The end of the connection is an error: something is to be sent."""
         data = sock.recv(RECEIVE_BYTES)
         if not data:
             raise ConnectionResetError(errno.ECONNRESET, "the server closed the connection")
@@ -195,11 +206,12 @@ class Wire:
             None,
         )
 
-    def _receive(self) -> list[Any]:
+    async def _receive(self) -> list[Any]:
         if self._sock is None:
             raise lost("the connection is closed", "08003")
         try:
-            data = self._sock.recv(RECEIVE_BYTES)
+            sock = self._sock
+            data = sock.recv(RECEIVE_BYTES) if self._waiter.blocks else await self._receive_when_ready(sock)
         except OSError as error:
             self._drop()
             raise lost(f"the connection was lost: {error.strerror or error}") from error
@@ -208,13 +220,31 @@ class Wire:
             raise lost("the server closed the connection")
         return self._parser.feed(data)
 
-    def _messages(self) -> Iterator[Any]:
-        """Messages as they come. What is left unread when the caller stops stays for the next call."""
-        pending = self._pending
+    async def _receive_when_ready(self, sock: socket.socket) -> bytes:
+        while await self._waiter.ready(sock, select.POLLIN, sock.gettimeout()):
+            with contextlib.suppress(BlockingIOError):
+                return sock.recv(RECEIVE_BYTES, socket.MSG_DONTWAIT)
+        raise TimeoutError(errno.ETIMEDOUT, "timed out")
+
+    async def _next_message(self) -> Any:
+        while not self._pending:
+            self._pending.extend(await self._receive())
+        return self._pending.popleft()
+
+    async def _has_input(self, timeout_s: float | None) -> bool:
+        """Whether `_receive` would not wait, now or within the time."""
+        return self._sock is None or bool(await self._waiter.ready(self._sock, select.POLLIN, timeout_s))
+
+    async def await_notification(self, timeout_s: float | None) -> None:
+        """Read what comes unasked until there is a notification or nothing has come for so long."""
+        self.must_be_free()
+        reader = _Reader(self)
         while True:
-            while pending:
-                yield pending.popleft()
-            pending.extend(self._receive())
+            while self._pending:
+                reader.take(self._pending.popleft())
+            if self.notifications or not await self._has_input(timeout_s):
+                return
+            self._pending.extend(await self._receive())
 
     def _aside(self, message: Any) -> None:
         """Messages that may come at any time."""
@@ -222,20 +252,22 @@ class Wire:
             self.parameters[message.name] = message.value
         elif isinstance(message, backend.NoticeResponse):
             self.notices.append(message.fields)
+        elif isinstance(message, backend.NotificationResponse):
+            self.notifications.append(message)
         elif isinstance(message, backend.BackendKeyData):
             self._key = (message.process_id, message.secret)
         elif isinstance(message, Malformed):
             self._drop()
             raise InternalError(f"the server broke the protocol: {message.error}", sqlstate="08P01")
 
-    def roundtrip(self, data: bytes, ready: int = 1) -> list[Answer]:
+    async def roundtrip(self, data: bytes, ready: int = 1) -> list[Answer]:
         """Send, read `ready` times up to ReadyForQuery, and give the answers; the first error is raised at the end."""
         self.must_be_free()
         answers: list[Answer] = []
         error: Error | None = None
         for left in range(ready, 0, -1):
             reader = _Reader(self)
-            self._exchange(data, reader, left)
+            await self._exchange(data, reader, left)
             data = b""
             answers += reader.answers
             error = error or reader.error
@@ -243,14 +275,14 @@ class Wire:
             raise error
         return answers
 
-    def _exchange(self, data: bytes, reader: _Reader, ready: int = 1) -> None:
+    async def _exchange(self, data: bytes, reader: _Reader, ready: int = 1) -> None:
         """Send, if there is anything to be sent, and read until the server waits (invariant 2)."""
         try:
             if data:
-                self._send(data)
-            reader.run()
-        except KeyboardInterrupt:
-            self._interrupted(reader, ready)
+                await self._send(data)
+            await reader.run()
+        except self._waiter.interrupts:
+            await self._interrupted(reader, ready)
             raise
         except Error:
             raise
@@ -258,21 +290,24 @@ class Wire:
             self._drop()
             raise
 
-    def _interrupted(self, reader: _Reader, ready: int = 1) -> None:
+    async def _interrupted(self, reader: _Reader, ready: int = 1) -> None:
         """Cancel what runs and read its answers to the end; give up the conversation if that does not work."""
         sock = self._sock
         if sock is None:
             return
         reader.stop_at_copy = False  # a COPY that begins only now is ended by the reader
         try:
-            self.cancel()
+            await self.cancel()
             sock.settimeout(CANCEL_TIMEOUT_S)
-            reader.run()
+            await reader.run()
             for _ in range(1, ready):
-                _Reader(self).run()
+                await _Reader(self).run()
             sock.settimeout(None)
-        except (OSError, Error, KeyboardInterrupt):
+        except (OSError, Error):
             self._drop()
+        except BaseException:
+            self._drop()
+            raise
 
     # COPY
 
@@ -283,33 +318,33 @@ class Wire:
                 "a COPY … TO STDOUT is being read on this connection: read it to its end, or close it, first"
             )
 
-    def end_copy(self) -> None:
+    async def end_copy(self) -> None:
         """Cancel a COPY … TO STDOUT that is half read, if there is one, and stay in step."""
         reader, self._copying = self._copying, None
         if reader is not None:
-            self._interrupted(reader)
+            await self._interrupted(reader)
 
-    def copy_in(self, data: bytes, chunks: Iterable[bytes]) -> Answer:
+    async def copy_in(self, data: bytes, next_chunk: NextChunk) -> Answer:
         """Run one COPY … FROM STDIN statement with the chunks as its data."""
         self.must_be_free()
         reader = _Reader(self, stop_at_copy=True)
-        self._exchange(data, reader)
+        await self._exchange(data, reader)
         if reader.error is None and (not reader.answers or reader.answers[-1].copy != "G"):
             raise InterfaceError("the statement is not COPY … FROM STDIN")
         if reader.error is None:
             try:
-                for chunk in chunks:
-                    self._send(frontend.copy_data(chunk))
+                while (chunk := await next_chunk()) is not None:
+                    await self._send(frontend.copy_data(chunk))
             except BaseException as error:
-                self._fail_copy(cancel=isinstance(error, KeyboardInterrupt))
+                await self._fail_copy(cancel=isinstance(error, self._waiter.interrupts))
                 raise
             reader = _Reader(self)
-            self._exchange(frontend.COPY_DONE, reader)
+            await self._exchange(frontend.COPY_DONE, reader)
         if reader.error is not None:
             raise reader.error
         return reader.answers[-1]
 
-    def _fail_copy(self, *, cancel: bool) -> None:
+    async def _fail_copy(self, *, cancel: bool) -> None:
         """End a COPY whose data broke off; `cancel`: also what the server still does with those it has. Where that
         fails the wire is closed: what broke off the data is to be raised, not this."""
         if self._sock is None:
@@ -317,30 +352,38 @@ class Wire:
         reader = _Reader(self)
         with contextlib.suppress(Error):
             if cancel:
-                self._send(frontend.copy_fail("the client was interrupted"))
-                self._interrupted(reader)
+                await self._send(frontend.copy_fail("the client was interrupted"))
+                await self._interrupted(reader)
             else:
-                self._exchange(frontend.copy_fail("the client gave up"), reader)
+                await self._exchange(frontend.copy_fail("the client gave up"), reader)
 
-    def copy_out(self, data: bytes) -> Iterator[bytes]:
-        """Run one COPY … TO STDOUT statement and give its data piece by piece."""
+    async def begin_copy_out(self, data: bytes) -> object:
+        """Send one COPY … TO STDOUT statement; what names it to `copied` and `is_copying`."""
         self.must_be_free()
-        self._send(data)
-        reader = self._copying = _Reader(self)
-        try:
-            for message in self._messages():
-                if type(message) is frontend.CopyData:
-                    yield message.data
-                    if self._copying is not reader:
-                        raise ProgrammingError("the transaction of this COPY was rolled back")
-                elif reader.take(message):
-                    self._copying = None
-                    break
-        finally:
-            if self._copying is reader:  # the caller stopped half-way
-                self.end_copy()
+        await self._send(data)
+        self._copying = _Reader(self)
+        return self._copying
+
+    def is_copying(self, copy: object) -> bool:
+        """Whether that COPY is half read."""
+        return self._copying is copy
+
+    async def copied(self, copy: object) -> bytes | None:
+        """The next piece of its data, None at the end."""
+        reader = self._copying
+        if reader is None or reader is not copy:
+            raise ProgrammingError("the transaction of this COPY was rolled back")
+        while True:
+            message = await self._next_message()
+            if type(message) is frontend.CopyData:
+                return message.data
+            if reader.take(message):
+                break
+            await reader.refuse_copy()
+        self._copying = None
         if reader.error is not None:
             raise reader.error
+        return None
 
 
 class _Reader:
@@ -349,11 +392,12 @@ class _Reader:
     def __init__(self, wire: Wire, stop_at_copy: bool = False) -> None:
         self._wire = wire
         self.stop_at_copy = stop_at_copy
+        self._data_wanted = False
         self._answer = Answer()
         self.answers: list[Answer] = []
         self.error: Error | None = None
 
-    def run(self) -> None:
+    async def run(self) -> None:
         """Read until the server waits."""
         wire = self._wire
         pending = wire._pending
@@ -364,7 +408,15 @@ class _Reader:
                     self._answer.rows.append(message.values)
                 elif self.take(message):
                     return
-            pending.extend(wire._receive())
+            if self._data_wanted:
+                await self.refuse_copy()
+            pending.extend(await wire._receive())
+
+    async def refuse_copy(self) -> None:
+        """End a COPY … FROM STDIN that has begun where there is no data for it."""
+        if self._data_wanted:
+            self._data_wanted = False
+            await self._wire._send(frontend.copy_fail("this call cannot send COPY data; use copy_in"))
 
     def take(self, message: Any) -> bool:
         """Handle one message; True when the server waits for us."""
@@ -400,7 +452,7 @@ class _Reader:
         if self.stop_at_copy:
             self.answers.append(self._answer)
             return True
-        self._wire._send(frontend.copy_fail("this call cannot send COPY data; use copy_in"))
+        self._data_wanted = True
         return False
 
     def _finish(self) -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import socket
 from collections.abc import Callable
 from contextvars import Context
 from typing import Any, Final, cast
@@ -92,10 +93,14 @@ class Link:
         self._protocol = PgConnection(server).stream
         self._at_node(self._protocol.connection_made, NodeTransport(self))
 
-    @property
-    def is_alive(self) -> bool:
-        """Whether the node has said neither goodbye nor anything else unasked."""
-        return not self._ended and not self._received
+    def has_input(self, timeout_us: int) -> bool:
+        """Whether something has arrived, or the end; virtual time passes until then, or until the timeout."""
+        limit_us = self._loop.now_us + timeout_us
+        while not self._received and not self._ended:
+            if self._loop.now_us >= limit_us:
+                return False
+            self._advance()
+        return True
 
     def sendall(self, data: bytes) -> None:
         """The bytes set out for the node."""
@@ -108,11 +113,8 @@ class Link:
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         """What has arrived; virtual time passes until something has. With `flags` (MSG_DONTWAIT) it does not."""
-        limit_us = self._loop.now_us + self._bound_us
-        while not self._received and not self._ended and not flags:
-            if self._loop.now_us >= limit_us:
-                raise TimeoutError(errno.ETIMEDOUT, "no answer within the bound of virtual time")
-            self._advance()
+        if not flags and not self.has_input(self._bound_us):
+            raise TimeoutError(errno.ETIMEDOUT, "no answer within the bound of virtual time")
         if not self._received:
             if flags and not self._ended:
                 raise BlockingIOError(errno.EAGAIN, "nothing has arrived")
@@ -154,13 +156,13 @@ class SimulatedWire(Wire):
         self._link = link
         self._dial_link = dial
 
-    def alive(self) -> bool:
-        """Whether the node still listens."""
-        if not self.closed and not self._link.is_alive:
-            self._drop()
-        return not self.closed
+    def _has_input_now(self, sock: socket.socket) -> bool:
+        return self._link.has_input(0)
 
-    def cancel(self) -> None:
+    async def _has_input(self, timeout_s: float | None) -> bool:
+        return self.closed or timeout_s is None or self._link.has_input(round(timeout_s * 1_000_000))
+
+    async def cancel(self) -> None:
         """End what runs here with 57014."""
         link = self._dial_link()
         link.sendall(frontend.cancel_request(*self._key))
@@ -171,7 +173,7 @@ class SimulatedWire(Wire):
         """Leave; the server rolls back what is open."""
         self._drop()
 
-    def _send(self, data: bytes) -> None:
+    async def _send(self, data: bytes) -> None:
         if self.closed:
             raise lost("the connection is closed", "08003")
         try:

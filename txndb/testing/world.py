@@ -29,7 +29,9 @@ from typing import Final, Self
 
 from txndb.client.connection import Connection
 from txndb.client.dial import APPLICATION_NAME
+from txndb.client.dialogue import Dialogue, Manner
 from txndb.client.errors import OperationalError, lost
+from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
 from txndb.server.pg.listener import PgServer
@@ -121,7 +123,7 @@ class SimulatedCluster:
         order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
         dialer = _Dialer(self, order, user, database)
         settings = {"application_name": APPLICATION_NAME}
-        return Connection(dialer, paramstyle=paramstyle, autocommit=autocommit, settings=settings)
+        return Connection(finish(Dialogue.open(dialer, BLOCKING, Manner(paramstyle, autocommit, settings))))
 
     def wait(self, seconds: float) -> None:
         """Let virtual time pass."""
@@ -277,12 +279,12 @@ class _Dialer:
     def where(self) -> str:
         return f"{self._user}@node{self._order[0]}/{self._database}"
 
-    def open(self, settings: dict[str, str]) -> Wire:
+    async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
         failure: OperationalError | None = None
         for node in list(self._order):
             try:
                 wire = SimulatedWire(self._world.dial(node), partial(self._world.dial, node))
-                wire.start(self._user, "", {"database": self._database, **settings})
+                await wire.start(self._user, "", {"database": self._database, **settings})
             except (OSError, TxndbError) as error:
                 failure = lost(f"cannot connect to node {node}: {error}", "08001")
             except OperationalError as error:

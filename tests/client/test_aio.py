@@ -1,0 +1,129 @@
+"""The driver for asyncio: what it does not share with the blocking one, which is how it waits and is interrupted."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import pytest
+
+import txndb.client as blocking
+from tests.client.test_failover import kill, lost_when_it_hangs, url_of
+from tests.conftest import free_port
+from tests.pgwire.serving import Serving, serving
+from txndb import aio
+
+
+def on_a_loop(test: Callable[..., Any]) -> Callable[..., None]:
+    @functools.wraps(test)
+    def run(**fixtures: Any) -> None:
+        asyncio.run(test(**fixtures))
+
+    return run
+
+
+async def value(conn: aio.Connection, sql: str, *parameters: object) -> Any:
+    return (await (await conn.execute(sql, parameters or None)).fetchall())[0][0]
+
+
+async def hanging(server: Serving, conn: aio.Connection) -> asyncio.Task[Any]:
+    task = asyncio.create_task(conn.execute("SELECT hang()"))
+    await asyncio.to_thread(server.call, lambda: server.sessions[0].hanging.wait())
+    return task
+
+
+def test_it_has_the_names_of_the_other_driver() -> None:
+    assert aio.__all__ == blocking.__all__
+    for ours, theirs in ((aio.Connection, blocking.Connection), (aio.Cursor, blocking.Cursor)):
+        assert {name for name in dir(theirs) if name[0] != "_"} - set(dir(ours)) <= {"next"}
+
+
+@on_a_loop
+async def test_statements_copy_and_notifications_of_an_embedded_database() -> None:
+    async def chunks() -> AsyncIterator[bytes]:
+        yield b"9\tnine\n"
+
+    async with await aio.connect() as conn, conn.cursor() as cursor:
+        await cursor.execute("CREATE TABLE t (id INT PRIMARY KEY, v TEXT); LISTEN news")
+        await cursor.executemany(
+            "INSERT INTO t VALUES (%s, %s) RETURNING v", [(i, "x" * 500_000) for i in range(4)]
+        )
+        assert await conn.copy_in("COPY t FROM STDIN", chunks()) == "COPY 1"
+        await conn.commit()
+        assert [row async for row in await cursor.execute("SELECT id FROM t WHERE id > 2")] == [(3,), (9,)]
+        assert b"".join([part async for part in conn.copy_out("COPY t (id) TO STDOUT")]) == b"0\n1\n2\n3\n9\n"
+        assert await asyncio.gather(*(value(conn, "SELECT %s", n) for n in range(9))) == list(range(9))
+        pieces = conn.copy_out("COPY t TO STDOUT")
+        await anext(pieces)
+        await pieces.aclose()
+        await conn.rollback()
+        assert await conn.notifications() == []
+        async with await conn.clone() as other:
+            await other.execute("NOTIFY news, 'hello'")
+        assert [(n.channel, n.payload) for n in await conn.notifications(None)] == [("news", "hello")]
+
+
+@on_a_loop
+async def test_transactions_that_lose_are_replayed() -> None:
+    both_have_read = asyncio.Barrier(2)
+    attempts = []
+
+    @aio.transaction
+    async def add(conn: aio.Connection, amount: int) -> None:
+        attempts.append(amount)
+        balance = await value(conn, "SELECT balance FROM account")
+        if attempts.count(amount) == 1:
+            await both_have_read.wait()
+        await conn.execute("UPDATE account SET balance = %s", (balance + amount,))
+
+    async with await aio.connect(autocommit=True) as one, await one.clone() as two:
+        await one.execute("CREATE TABLE account AS SELECT 0 AS balance")
+        await asyncio.gather(add(one, 1), add(two, 10))
+        assert await value(one, "SELECT balance FROM account") == 11
+        assert len(attempts) > 2
+        _, second = await asyncio.gather(add(one, 1), add(one, 1), return_exceptions=True)
+        assert isinstance(second, aio.ProgrammingError), "two tasks do not share one transaction"
+
+
+@on_a_loop
+async def test_a_cancelled_task_ends_its_statement_and_leaves_the_conversation_in_step() -> None:
+    with serving() as server:
+        async with await aio.connect(server.url, autocommit=True) as conn:
+            task = await hanging(server, conn)
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            assert await value(conn, "SELECT 1") == 1
+            assert len(server.sessions) == 1
+
+
+@pytest.mark.parametrize(("how", "sqlstate"), [("cancel", "57014"), ("close", "08006")])
+@on_a_loop
+async def test_another_task_ends_the_wait(how: str, sqlstate: str) -> None:
+    with serving() as server:
+        async with await aio.connect(server.url, autocommit=True) as conn:
+            task = await hanging(server, conn)
+            await getattr(conn, how)()
+            with pytest.raises(aio.OperationalError) as caught:
+                await task
+            assert caught.value.sqlstate == sqlstate
+
+
+@on_a_loop
+async def test_hosts_take_over_and_a_lost_commit_is_not_replayed() -> None:
+    with serving() as one, serving() as two, serving() as three:
+        async with await aio.connect(url_of(free_port(), one.port, two.port, three.port)) as conn:
+            one.sessions[0].hang_on = "COMMIT"
+            with lost_when_it_hangs(one), pytest.raises(aio.OperationalError) as caught:
+                await aio.run_transaction(conn, lambda conn: conn.execute("SELECT 1"))
+            assert caught.value.sqlstate == "08007"
+            assert await value(conn, "SELECT 2") == 2
+            kill(two)
+            for _ in range(2):
+                with pytest.raises(aio.OperationalError):
+                    await conn.execute("SELECT 3")
+            assert not three.sessions
+            await conn.rollback()
+            assert await value(conn, "SELECT 4") == 4

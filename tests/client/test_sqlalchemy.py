@@ -1,0 +1,113 @@
+"""The SQLAlchemy dialect: its URLs, types, streams and replays."""
+
+from __future__ import annotations
+
+import asyncio
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy import orm
+from sqlalchemy.dialects import postgresql
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
+
+from tests.client.test_aio import on_a_loop
+from txndb.client.dialogue import read_arguments
+from txndb.sqlalchemy import run_transaction, run_transaction_async
+from txndb.sqlalchemy.urls import arguments_of
+
+
+class Base(orm.DeclarativeBase):
+    pass
+
+
+class Account(Base):
+    __tablename__ = "account"
+    id = orm.mapped_column(sa.Integer, primary_key=True)
+    balance = orm.mapped_column(sa.Numeric(30, 2), index=True)
+    notes = orm.mapped_column(postgresql.JSONB)
+    moods = orm.mapped_column(sa.ARRAY(sa.Enum("ok", "so so", name="mood")))
+    ages = orm.mapped_column(postgresql.INT4RANGE)
+
+
+@pytest.mark.parametrize(
+    ("url", "hosts", "path", "database"),
+    [
+        ("txndb://", (), None, "defaultdb"),
+        ("txndb:////bank.db?database=d", (), "/bank.db", "d"),
+        ("txndb://a,b/d", (("a", 7432), ("b", 7432)), None, "d"),
+        ("txndb://a,b:9", (("a", 9), ("b", 9)), None, "defaultdb"),
+        ("txndb:///d?host=a:1&host=b:2", (("a", 1), ("b", 2)), None, "d"),
+        ("txndb://[::1]:9/d", (("::1", 9),), None, "d"),
+    ],
+)
+def test_urls(url: str, hosts: object, path: str | None, database: str) -> None:
+    target, _ = read_arguments(**arguments_of(sa.make_url(url)))
+    assert (target.hosts, target.path, target.database) == (hosts, path, database)
+
+
+def test_values_outlive_the_engine_in_a_directory(tmp_path: Path) -> None:
+    values = {
+        "balance": Decimal("12345678901234567890.12"),
+        "notes": ["100%", None],
+        "moods": ["so so"],
+        "ages": postgresql.Range(1, 5),
+    }
+    engine = sa.create_engine(f"txndb:///{tmp_path}/bank.db")
+    Base.metadata.create_all(engine)
+    run_transaction(orm.sessionmaker(engine), lambda session: session.add(Account(**values)))
+    engine.dispose()
+    with engine.connect().execution_options(postgresql_readonly=True) as conn:
+        reflected = sa.Table("account", sa.MetaData(), autoload_with=conn)
+        assert [index.name for index in reflected.indexes] == ["ix_account_balance"]
+        query = reflected.select().where(reflected.c.notes.has_key("100%"))
+        assert conn.execute(query).mappings().all() == [{"id": 1, **values}]
+        with pytest.raises(sa.exc.InternalError, match="read-only"):
+            conn.execute(reflected.delete())
+    engine.dispose()
+
+
+def test_a_lost_connection_is_replaced_by_the_pool_and_the_transaction_replayed() -> None:
+    engine = sa.create_engine("txndb://", poolclass=sa.NullPool)
+    Base.metadata.create_all(engine)
+    made: list[Any] = []
+    sa.event.listen(engine, "connect", lambda connection, _: made.append(connection))
+
+    def insert(conn: sa.Connection) -> object:
+        conn.execute(sa.insert(Account))
+        if len(made) == 1:
+            made[0]._dialogue.wire._sock.shutdown(2)
+        return conn.scalar(sa.select(sa.func.count(Account.id)))
+
+    assert run_transaction(engine, insert) == 1
+    assert len(made) == 2
+    with pytest.raises(sa.exc.ArgumentError):
+        run_transaction(engine.execution_options(isolation_level="AUTOCOMMIT"), insert)
+    engine.dispose()
+
+
+@on_a_loop
+async def test_sessions_of_tasks_are_replayed_and_results_stream() -> None:
+    engine = create_async_engine("txndb://")
+    sessions = async_sessionmaker(engine)
+    async with engine.begin() as conn:
+        await conn.run_sync(Base.metadata.create_all)
+        await conn.execute(sa.insert(Account), [{"balance": 0}] * 3)
+    both_have_read = asyncio.Barrier(2)
+    attempts = []
+
+    async def add(session: AsyncSession) -> None:
+        attempts.append(session)
+        account = await session.get_one(Account, 1)
+        if len(attempts) <= 2:
+            await both_have_read.wait()
+        account.balance += 1
+
+    await asyncio.gather(*(run_transaction_async(sessions, add) for _ in range(2)))
+    assert len(attempts) > 2
+    async with sessions() as session:
+        query = sa.select(Account.balance).where(Account.id > 0).order_by(Account.id)
+        assert [balance async for balance in await session.stream_scalars(query)] == [2, 0, 0]
+    await engine.dispose()

@@ -1,0 +1,76 @@
+"""The driver for asyncio: the names of the PEP 249 driver, with `await` before what runs, fetches or closes."""
+
+from __future__ import annotations
+
+from txndb.aio.connection import Connection, connect
+from txndb.aio.cursor import Cursor
+from txndb.aio.retry import run_transaction, transaction
+from txndb.client import (
+    BINARY,
+    DATETIME,
+    NUMBER,
+    ROWID,
+    STRING,
+    Binary,
+    DatabaseError,
+    DataError,
+    Date,
+    DateFromTicks,
+    Error,
+    IntegrityError,
+    InterfaceError,
+    InternalError,
+    Json,
+    Multirange,
+    NotSupportedError,
+    OperationalError,
+    ProgrammingError,
+    Range,
+    Time,
+    TimeFromTicks,
+    Timestamp,
+    TimestampFromTicks,
+    TransactionRetryError,
+    Warning,
+    apilevel,
+    paramstyle,
+)
+
+threadsafety = 1
+
+__all__ = [
+    "BINARY",
+    "DATETIME",
+    "NUMBER",
+    "ROWID",
+    "STRING",
+    "Binary",
+    "Connection",
+    "Cursor",
+    "DataError",
+    "DatabaseError",
+    "Date",
+    "DateFromTicks",
+    "Error",
+    "IntegrityError",
+    "InterfaceError",
+    "InternalError",
+    "Json",
+    "Multirange",
+    "NotSupportedError",
+    "OperationalError",
+    "ProgrammingError",
+    "Range",
+    "Time",
+    "TimeFromTicks",
+    "Timestamp",
+    "TimestampFromTicks",
+    "TransactionRetryError",
+    "Warning",
+    "apilevel",
+    "connect",
+    "paramstyle",
+    "run_transaction",
+    "threadsafety",
+    "transaction",
+]

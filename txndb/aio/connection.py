@@ -1,0 +1,107 @@
+"""Connections for asyncio: a `Dialogue` for tasks. One at a time talks, the others wait for it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Mapping
+from typing import Self, TypeVar
+
+from txndb.aio.cursor import Cursor
+from txndb.aio.waiting import Suspending
+from txndb.client.connection import ConnectionState
+from txndb.client.dial import APPLICATION_NAME
+from txndb.client.dialogue import Dialogue, read_arguments
+from txndb.client.placeholders import Parameters
+from txndb.client.waiting import Steps
+from txndb.client.wire import Answer, chunks_of
+from txndb.pgwire.backend import NotificationResponse
+
+T = TypeVar("T")
+
+
+class Connection(ConnectionState):
+    """Made by `connect`. Its methods mean what those of `txndb.Connection` mean."""
+
+    def __init__(self, dialogue: Dialogue) -> None:
+        super().__init__(dialogue)
+        self._lock = asyncio.Lock()
+
+    async def in_turn(self, steps: Steps[T]) -> T:
+        """Run steps of the dialogue when no other task does."""
+        try:
+            async with self._lock:
+                return await steps
+        finally:
+            steps.close()  # they have not begun if the task was cancelled before its turn
+
+    def cursor(self) -> Cursor:
+        self.must_be_open()
+        return Cursor(self)
+
+    async def execute(self, sql: str, parameters: Parameters | None = None) -> Cursor:
+        return await self.cursor().execute(sql, parameters)
+
+    async def commit(self) -> None:
+        await self.in_turn(self._dialogue.commit())
+
+    async def rollback(self) -> None:
+        await self.in_turn(self._dialogue.rollback())
+
+    async def close(self) -> None:
+        await self._dialogue.close()
+
+    async def cancel(self) -> None:
+        await self._dialogue.cancel()
+
+    async def clone(self) -> Connection:
+        return Connection(await self._dialogue.clone())
+
+    async def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
+        return await self.in_turn(self._dialogue.notifications(timeout))
+
+    async def __aenter__(self) -> Self:
+        self.must_be_open()
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self.in_turn(self._dialogue.end(commit=kind is None))
+
+    async def run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
+        return await self.in_turn(self._dialogue.run(sql, parameters))
+
+    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
+        return await self.in_turn(self._dialogue.run_many(sql, rows))
+
+    async def copy_in(self, sql: str, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> str:
+        if isinstance(chunks, AsyncIterable):
+            left = aiter(chunks)
+            return await self.in_turn(self._dialogue.copy_in(sql, lambda: anext(left, None)))
+        return await self.in_turn(self._dialogue.copy_in(sql, chunks_of(chunks)))
+
+    async def copy_out(self, sql: str) -> AsyncGenerator[bytes, None]:
+        # The turn is not kept between pieces: a reader that breaks off would wait for itself.
+        copy = await self.in_turn(self._dialogue.begin_copy_out(sql))
+        try:
+            while (data := await self.in_turn(self._dialogue.copied(copy))) is not None:
+                yield data
+        finally:
+            await self.in_turn(self._dialogue.end_copy_out(copy))
+
+
+async def connect(
+    target: str | os.PathLike[str] | None = None,
+    *,
+    paramstyle: str = "pyformat",
+    autocommit: bool = False,
+    user: str | None = None,
+    password: str | None = None,
+    database: str | None = None,
+    application_name: str = APPLICATION_NAME,
+    options: Mapping[str, str] | None = None,
+) -> Connection:
+    """Open a connection, as `txndb.connect` does."""
+    where, manner = read_arguments(
+        target, paramstyle, autocommit, user, password, database, application_name, options
+    )
+    return Connection(await Dialogue.reach(where, Suspending(), manner))

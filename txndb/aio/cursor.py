@@ -1,0 +1,76 @@
+"""Cursors for asyncio. Their methods mean what those of `txndb.Cursor` mean."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Protocol, Self
+
+from txndb.client.placeholders import Parameters, call_of
+from txndb.client.results import Owner, Results, Row
+from txndb.client.wire import Answer
+
+
+class Runs(Owner, Protocol):
+    """The connection of a cursor."""
+
+    async def run(self, sql: str, parameters: Parameters | None) -> list[Answer]: ...
+    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]: ...
+    async def commit(self) -> None: ...
+    async def rollback(self) -> None: ...
+    async def close(self) -> None: ...
+
+
+class Cursor(Results[Runs]):
+    """Made by `Connection.cursor`. Cursors of one connection share its transaction."""
+
+    async def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
+        self._forget()
+        self._hold(await self._open().run(sql, parameters))
+        return self
+
+    async def executemany(self, sql: str, rows: Iterable[Parameters]) -> Self:
+        self._forget()
+        self._hold_counts(await self._open().run_many(sql, rows))
+        return self
+
+    async def callproc(self, name: str, parameters: Sequence[Any] = ()) -> Sequence[Any]:
+        await self.execute(call_of(name, len(parameters)), parameters)
+        return parameters
+
+    async def fetchone(self) -> Row | None:
+        return self._one()
+
+    async def fetchmany(self, size: int | None = None) -> list[Row]:
+        return self._many(size)
+
+    async def fetchall(self) -> list[Row]:
+        return self._all()
+
+    async def fetch_text(self) -> list[tuple[str | None, ...]]:
+        return self._texts()
+
+    async def fetch_arrow_table(self) -> Any:
+        return self._arrow_table()
+
+    async def fetch_df(self) -> Any:
+        return self._data_frame()
+
+    async def close(self) -> None:
+        self._close()
+
+    def __aiter__(self) -> Self:
+        self._must_have_rows()
+        return self
+
+    async def __anext__(self) -> Row:
+        row = self._one()
+        if row is None:
+            raise StopAsyncIteration
+        return row
+
+    async def __aenter__(self) -> Self:
+        self._open()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._close()

@@ -1,0 +1,48 @@
+"""Replaying a transaction that lost, by the rules of `txndb.client.retry`."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Awaitable, Callable
+from typing import Concatenate, ParamSpec, TypeVar
+
+from txndb.aio.connection import Connection
+from txndb.client.errors import Error
+from txndb.client.retry import ATTEMPTS_MAX, Replays, leaving, without_autocommit
+from txndb.client.waiting import Steps
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+async def run_transaction(
+    conn: Connection, fn: Callable[[Connection], Awaitable[T]], *, attempts: int = ATTEMPTS_MAX
+) -> T:
+    """Await `fn(conn)` in a transaction and commit it, as `txndb.run_transaction` does."""
+    replays = Replays(attempts)
+    with without_autocommit(conn):
+        while True:
+            try:
+                outcome = await fn(conn)
+                await conn.commit()
+                return outcome
+            except Error as error:
+                if not replays.allow(error):
+                    raise
+            finally:
+                with leaving(conn):
+                    await conn.rollback()
+            await asyncio.sleep(replays.pause_s())
+
+
+def transaction(
+    fn: Callable[Concatenate[Connection, P], Awaitable[T]],
+) -> Callable[Concatenate[Connection, P], Steps[T]]:
+    """Decorator: a coroutine function whose first argument is a connection becomes a transaction that is replayed."""
+
+    @functools.wraps(fn)
+    async def run(conn: Connection, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await run_transaction(conn, lambda inner: fn(inner, *args, **kwargs))
+
+    return run

@@ -1,0 +1,382 @@
+"""What a connection does, blocking or not: transactions, statements, a new conversation when the old one was lost.
+
+A transaction begins with the first statement after the last commit, as PEP 249 asks; its BEGIN travels in the same
+packet as that statement. With `autocommit` each statement is its own transaction unless the program says BEGIN.
+
+Invariants:
+1. A statement is sent at most once: what was lost on the way is reported (08006), never repeated.
+2. Between transactions a connection that the server has closed is noticed before anything is sent, and replaced by one
+   to the next host. Inside a transaction the loss is an error, and so is every statement until `rollback`: the second
+   half of a transaction never runs without its first.
+3. One caller at a time talks: connections see to that with their locks.
+4. A statement whose prepared form the server no longer accepts is prepared again only when nothing ran.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+import msgspec
+
+from txndb.client import errors
+from txndb.client.dial import APPLICATION_NAME, Dialer, dialer_for
+from txndb.client.errors import DatabaseError, InterfaceError
+from txndb.client.loading import Loaders
+from txndb.client.placeholders import Parameters, place
+from txndb.client.prepared import PreparedStatements
+from txndb.client.target import Target, parse_target
+from txndb.client.values import BYTEA_OID, adapt, text_bytes
+from txndb.client.waiting import Waiter
+from txndb.client.wire import Answer, NextChunk, Wire
+from txndb.pgwire import frontend
+from txndb.pgwire.backend import NotificationResponse
+
+BATCH_ROWS: Final = 256
+"""Rows of `executemany` sent between two reads; their answers must fit the socket's buffers."""
+
+_STALE: Final = frozenset(("26000", "0A000"))
+_RESHAPES: Final = ("ALTER", "DROP")
+
+
+class Manner(msgspec.Struct, frozen=True):
+    """How a dialogue begins. `settings` are the session's parameters, at every host."""
+
+    paramstyle: str
+    autocommit: bool
+    settings: dict[str, str]
+
+
+def read_arguments(
+    target: str | os.PathLike[str] | None,
+    paramstyle: str = "pyformat",
+    autocommit: bool = False,
+    user: str | None = None,
+    password: str | None = None,
+    database: str | None = None,
+    application_name: str = APPLICATION_NAME,
+    options: Mapping[str, str] | None = None,
+) -> tuple[Target, Manner]:
+    """What the arguments of `connect` mean."""
+    if paramstyle not in ("pyformat", "qmark"):
+        raise InterfaceError(f"paramstyle {paramstyle!r} is neither pyformat nor qmark")
+    parsed = parse_target(target)
+    changes = {"user": user, "password": password, "database": database}
+    given = {name: value for name, value in changes.items() if value is not None}
+    parsed = msgspec.structs.replace(parsed, **given)
+    settings = {"application_name": application_name, "client_encoding": "UTF8", "DateStyle": "ISO"}
+    settings |= dict(parsed.settings) | dict(options or {})
+    for text in (parsed.user, parsed.password, parsed.database, *settings, *settings.values()):
+        text_bytes(text)
+    return parsed, Manner(paramstyle, autocommit, settings)
+
+
+class Dialogue:
+    """See the module's specification."""
+
+    def __init__(self, dialer: Dialer, waiter: Waiter, manner: Manner, wire: Wire) -> None:
+        self.dialer = dialer
+        self.wire = wire
+        self.autocommit = manner.autocommit
+        self.closed = False
+        self.lost = False
+        self.reconnects = True
+        self.loaders = Loaders()
+        self._waiter = waiter
+        self._manner = manner
+        self._statements = PreparedStatements()
+        self._begin_message = _BEGIN
+
+    @staticmethod
+    async def reach(target: Target, waiter: Waiter, manner: Manner) -> Dialogue:
+        """With a target, whose node is started if it is embedded."""
+        dialer = await waiter.call(lambda: dialer_for(target), lambda unused: unused.close())
+        return await Dialogue.open(dialer, waiter, manner)
+
+    @staticmethod
+    async def open(dialer: Dialer, waiter: Waiter, manner: Manner) -> Dialogue:
+        """Over a dialer, which is the dialogue's from now on."""
+        try:
+            return Dialogue(dialer, waiter, manner, await dialer.open(manner.settings, waiter))
+        except BaseException:
+            await waiter.call(dialer.close, lambda _: None)
+            raise
+
+    async def clone(self) -> Dialogue:
+        """Another one with the same place."""
+        self.must_be_open()
+        manner = msgspec.structs.replace(self._manner, autocommit=self.autocommit)
+        return await Dialogue.open(self.dialer.share(), self._waiter, manner)
+
+    async def close(self, waiter: Waiter | None = None) -> None:
+        """Leave. An embedded node may have to stop: `waiter` says how that is waited for, if not as usual."""
+        if not self.closed:
+            self.closed = True
+            self.wire.close()
+            await (waiter or self._waiter).call(self.dialer.close, lambda _: None)
+
+    async def end(self, *, commit: bool) -> None:
+        """The end of a `with` block: commit or roll back, and close."""
+        if self.closed:
+            return
+        try:
+            if commit:
+                await self.commit()
+            elif not self.wire.closed:
+                await self.rollback()
+        finally:
+            await self.close()
+
+    async def cancel(self) -> None:
+        """End the running statement with 57014; the exception to invariant 3."""
+        self.must_be_open()
+        await self.wire.cancel()
+
+    async def notifications(self, timeout_s: float | None) -> list[NotificationResponse]:
+        """Those that have come. A lost conversation is not replaced here: the next one would listen to nothing."""
+        self.must_be_open()
+        wire = self.wire
+        with self._noting_loss(wire, self.status != "I"):
+            await wire.await_notification(timeout_s)
+        arrived, wire.notifications = wire.notifications, []
+        return arrived
+
+    # transactions
+
+    @property
+    def status(self) -> str:
+        """As ReadyForQuery has it; a lost transaction is a failed one."""
+        if self.wire.closed:
+            return "E" if self.lost else "I"
+        return self.wire.status
+
+    def begin_with(self, modes: str) -> None:
+        """What follows the word BEGIN from now on. Unlike a setting of the session it holds at the next host too."""
+        self._begin_message = frontend.query(f"BEGIN {modes}".rstrip())
+
+    async def commit(self) -> None:
+        """Commit the open transaction; a failed one is an error (the server rolls it back).
+
+        SQLSTATE 08007 when the answer to COMMIT was lost: whether it committed is unknown.
+        """
+        self.must_be_open()
+        if self.lost:
+            self.lost = False
+            raise errors.lost("the connection was lost and the transaction with it")
+        if self.wire.closed or self.wire.status == "I":
+            return
+        failed = self.wire.status == "E"
+        try:
+            await self.wire.roundtrip(_COMMIT)
+        except errors.OperationalError as error:
+            if not self.wire.closed or failed:
+                raise
+            raise errors.unknown_outcome(error) from error
+        if failed:
+            raise errors.InternalError("the transaction had failed and was rolled back", sqlstate="25P02")
+
+    async def rollback(self) -> None:
+        """Roll back the open transaction; a COPY … TO STDOUT that is half read ends with it."""
+        self.must_be_open()
+        self.lost = False
+        await self.wire.end_copy()
+        if not self.wire.closed and self.wire.status != "I":
+            await self.wire.roundtrip(_ROLLBACK)
+
+    def must_be_open(self) -> None:
+        """Raise when `close` was called."""
+        if self.closed:
+            raise InterfaceError("the connection is closed")
+
+    # statements
+
+    async def _ready_wire(self) -> Wire:
+        """The conversation to use now: a new one if the old one was lost outside a transaction."""
+        self.must_be_open()
+        if self.lost:
+            raise errors.lost("the connection was lost and the transaction with it; roll back first")
+        wire = self.wire
+        wire.must_be_free()
+        if (wire.status == "I" or wire.closed) and not wire.alive():
+            if not self.reconnects:
+                raise errors.lost("the server closed the connection")
+            self._statements = PreparedStatements()
+            wire = self.wire = await self.dialer.open(self._manner.settings, self._waiter)
+            if self.closed:  # meanwhile
+                wire.close()
+        return wire
+
+    async def _talk(self, wire: Wire, request: bytes, extra: int) -> list[Answer]:
+        """One roundtrip; `extra` answers of a BEGIN sent ahead are left out."""
+        inside = extra > 0 or wire.status != "I"
+        try:
+            return (await wire.roundtrip(request, 1 + extra))[extra:]
+        finally:
+            if wire.closed:
+                self.lost = inside
+
+    def _begin(self, wire: Wire) -> tuple[bytes, int]:
+        """The BEGIN to send ahead, and how many ReadyForQuery it adds."""
+        if self.autocommit or wire.status != "I":
+            return b"", 0
+        return self._begin_message, 1
+
+    async def run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
+        """Run a statement, or without parameters several, and give all answers; what cursors are made of.
+        SQLSTATE 08007, as from `commit`, when the answer to a COMMIT among them was lost."""
+        text_bytes(sql)
+        lost_before = self.lost
+        try:
+            answers = await self._run(sql, parameters)
+        except errors.OperationalError as error:
+            if lost_before or not self.lost or _COMMITS.search(sql) is None:
+                raise
+            self.lost = False
+            raise errors.unknown_outcome(error) from error
+        for answer in answers:
+            if answer.tag.startswith(_RESHAPES):
+                self._statements.forget_all()
+            elif answer.rows and (unknown := self.loaders.unknown_in(answer)):
+                await self._learn_types(unknown)
+        return answers
+
+    async def _learn_types(self, oids: list[int]) -> None:
+        async def ask(sql: str) -> Answer:
+            return (await self._talk(self.wire, frontend.query(sql), 0))[0]
+
+        try:
+            await self.loaders.learn(oids, ask)
+        except errors.Error as error:
+            if self.status != "I":
+                raise
+            self.loaders.fail(oids, error)  # the statement has committed, and must not seem to have failed
+
+    async def _run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
+        wire = await self._ready_wire()
+        begin, extra = self._begin(wire)
+        if parameters is None:
+            return await self._talk(wire, begin + frontend.query(sql), extra)
+        text, values = place(sql, self._manner.paramstyle, parameters)
+        adapted = [adapt(value) for value in values]
+        key = (text, tuple([oid for oid, _ in adapted]))
+        idle = wire.status == "I"
+        name, prefix = self._statements.use(key)
+        try:
+            return await self._talk(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
+        except DatabaseError as error:
+            stale = error.sqlstate in _STALE and bool(name) and not prefix
+            if name and (stale or prefix):
+                self._statements.forget(key)
+            if not stale or not idle:
+                raise
+            # invariant 4: the server forgot or outgrew the prepared form, and nothing ran
+            if wire.status != "I":
+                await self._talk(wire, _ROLLBACK, 0)
+            name, prefix = self._statements.use(key)
+            return await self._talk(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
+
+    async def _run_batches(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
+        """One statement for many rows: prepared once, bound per row, one batch of messages per BATCH_ROWS rows.
+
+        All or nothing: with autocommit more rows than one batch get a transaction of their own.
+        """
+        text_bytes(sql)
+        wire = await self._ready_wire()
+        own = self.autocommit and wire.status == "I"
+        begin, extra = self._begin(wire)
+        answers: list[Answer] = []
+        batch: list[bytes] = []
+        parsed: tuple[int, ...] = ()
+        for row in rows:
+            text, values = place(sql, self._manner.paramstyle, row)
+            adapted = [adapt(value) for value in values]
+            if len(batch) == BATCH_ROWS:
+                if own and not answers:
+                    begin, extra = _BEGIN, 1
+                answers += await self._talk(wire, begin + b"".join(batch) + frontend.SYNC, extra)
+                begin, extra = self._begin(wire)
+                batch = []
+            oids = tuple([oid for oid, _ in adapted])
+            parse = frontend.parse("", text, oids) if not batch or oids != parsed else b""
+            parsed = oids
+            batch.append(parse + _bind("", adapted) + _RUN_MANY)
+        if batch:
+            answers += await self._talk(wire, begin + b"".join(batch) + frontend.SYNC, extra)
+        return answers
+
+    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
+        """One statement for many rows, all or nothing, committed when autocommit says so."""
+        outside = self.status == "I"
+        try:
+            answers = await self._run_batches(sql, rows)
+        except BaseException:
+            if self.autocommit and outside:
+                await self.rollback()
+            raise
+        if self.autocommit and outside:
+            await self.commit()
+        return answers
+
+    # COPY
+
+    @contextlib.contextmanager
+    def _noting_loss(self, wire: Wire, inside: bool) -> Iterator[None]:
+        """A connection that is lost meanwhile takes along the transaction that it is `inside` of."""
+        try:
+            yield
+        finally:
+            if wire.closed and not self.closed:
+                self.lost = inside
+
+    async def _ready_for_copy(self, sql: str) -> Wire:
+        text_bytes(sql)
+        wire = await self._ready_wire()
+        if not self.autocommit and wire.status == "I":
+            with self._noting_loss(wire, True):
+                await wire.roundtrip(self._begin_message)
+        return wire
+
+    async def copy_in(self, sql: str, next_chunk: NextChunk) -> str:
+        """COPY … FROM STDIN; the command tag."""
+        wire = await self._ready_for_copy(sql)
+        with self._noting_loss(wire, wire.status != "I"):
+            return (await wire.copy_in(frontend.query(sql), next_chunk)).tag
+
+    async def begin_copy_out(self, sql: str) -> object:
+        """COPY … TO STDOUT; what names it to `copied`, and to `end_copy_out`, which must follow."""
+        wire = await self._ready_for_copy(sql)
+        with self._noting_loss(wire, wire.status != "I"):
+            return await wire.begin_copy_out(frontend.query(sql))
+
+    async def copied(self, copy: object) -> bytes | None:
+        """The next piece of its data, None at the end."""
+        return await self.wire.copied(copy)
+
+    async def end_copy_out(self, copy: object) -> None:
+        """Cancel it if it is half read. An abandoned one comes here when it is collected, perhaps much later."""
+        wire = self.wire
+        if wire.is_copying(copy):
+            with self._noting_loss(wire, wire.status != "I"):
+                await wire.end_copy()
+
+
+_COMMITS: Final = re.compile(
+    r"(?:^|;)(?:\s|--[^\n]*\n|/\*.*?\*/)*(?:COMMIT|END)\b", re.IGNORECASE | re.DOTALL
+)
+_BEGIN: Final = frontend.query("BEGIN")
+_COMMIT: Final = frontend.query("COMMIT")
+_ROLLBACK: Final = frontend.query("ROLLBACK")
+_RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
+_RUN_MANY: Final = frontend.describe("P", "") + frontend.execute("")
+
+
+def _bind(name: str, adapted: list[tuple[int, bytes | None]]) -> bytes:
+    formats: tuple[int, ...] = ()
+    for oid, _ in adapted:
+        if oid == BYTEA_OID:
+            formats = tuple([1 if oid == BYTEA_OID else 0 for oid, _ in adapted])
+            break
+    return frontend.bind("", name, [value for _, value in adapted], formats)

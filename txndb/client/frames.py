@@ -1,0 +1,122 @@
+"""Results as tables of Arrow and data frames of pandas, which are imported when they are asked for.
+
+A column's type follows from its SQL type, so an empty result has it too. No value is rounded: NUMERIC stays decimal,
+and whole numbers stay whole beside NULL.
+"""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Callable
+from typing import Any, Final
+
+from txndb.client.errors import DataError, NotSupportedError
+from txndb.client.loading import Load, Loaders, interval_parts, load_array, loader, precision_and_scale
+from txndb.pgwire.backend import Column
+
+RawRows = list[list[bytes | None]]
+
+_NUMERIC, _TIMESTAMPTZ, _INTERVAL = 1700, 1184, 1186
+_DIGITS_128, _DIGITS_256 = 38, 76
+_ARROW: Final = {
+    **{16: "bool", 17: "binary", 20: "int64", 21: "int16", 23: "int32", 26: "uint32"},
+    **{700: "float32", 701: "float64", 1082: "date32", 1083: "time64[us]", 1114: "timestamp[us]"},
+}
+_PANDAS: Final = {
+    **{16: "boolean", 20: "Int64", 21: "Int16", 23: "Int32", 26: "UInt32", 700: "float32", 701: "float64"},
+    **dict.fromkeys((19, 25, 1042, 1043), "string"),
+    **{1114: "datetime64[us]", _TIMESTAMPTZ: "datetime64[us, UTC]", _INTERVAL: "timedelta64[us]"},
+}
+
+
+def _library(name: str, extra: str) -> Any:
+    try:
+        return importlib.import_module(name)
+    except ImportError as error:
+        raise NotSupportedError(
+            f"this needs {name}: pip install 'txndb[{extra}]'", sqlstate="0A000"
+        ) from error
+
+
+def _values(rows: RawRows, at: int, load: Load) -> list[Any]:
+    return [None if (raw := row[at]) is None else load(raw) for row in rows]
+
+
+def data_frame(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders: Loaders) -> Any:
+    """A `pandas.DataFrame` of the rows, which are not taken if pandas is missing."""
+    pandas = _library("pandas", "pandas")
+    rows = take()
+    series = {}
+    for at, oid in enumerate(column.type_oid for column in columns):
+        load = loader(oid) if oid in _PANDAS else loaders.of(oid)
+        series[at] = pandas.Series(_values(rows, at, load), dtype=_PANDAS.get(oid, "object"))
+    frame = pandas.DataFrame(series)
+    frame.columns = [column.name for column in columns]  # two may have the same name
+    return frame
+
+
+def arrow_table(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders: Loaders) -> Any:
+    """A `pyarrow.Table` of the rows, which are not taken if pyarrow is missing."""
+    arrow = _library("pyarrow", "arrow")
+    rows = take()
+    arrays = []
+    for at, column in enumerate(columns):
+        try:
+            arrays.append(_arrow_array(arrow, column, loaders.element_of(column.type_oid), rows, at))
+        except (ValueError, TypeError, OverflowError) as error:
+            raise DataError(f'Arrow cannot hold column "{column.name}": {error}', sqlstate="22000") from error
+    return arrow.Table.from_arrays(arrays, names=[column.name for column in columns])
+
+
+def _arrow_array(arrow: Any, column: Column, element: int | None, rows: RawRows, at: int) -> Any:
+    oid = element or column.type_oid
+    load = _arrow_loader(oid)
+    values = _values(rows, at, load_array(load) if element else load)
+    leaves, depth = _leaves(values)
+    kind = _decimal_type(arrow, column.typmod, leaves) if oid == _NUMERIC else _arrow_type(arrow, oid)
+    for _ in range(max(depth, 1) if element else 0):
+        kind = arrow.list_(kind)
+    return arrow.array(values, type=kind)
+
+
+def _leaves(values: list[Any]) -> tuple[list[Any], int]:
+    """What is not NULL at the bottom of nested lists, and how deep that is."""
+    present = [value for value in values if value is not None]
+    kinds = {type(value) is list for value in present}
+    if True not in kinds:
+        return present, 0
+    if False in kinds:
+        raise ValueError("its arrays have different numbers of dimensions")
+    leaves, depth = _leaves([item for value in present for item in value])
+    return leaves, depth + 1
+
+
+def _arrow_loader(oid: int) -> Load:
+    if oid == _INTERVAL:
+        return _months_days_nanoseconds
+    return loader(oid) if oid in _ARROW or oid in (_NUMERIC, _TIMESTAMPTZ) else bytes.decode
+
+
+def _months_days_nanoseconds(raw: bytes) -> tuple[int, int, int]:
+    months, days, clock_us = interval_parts(raw)
+    return months, days, clock_us * 1000
+
+
+def _arrow_type(arrow: Any, oid: int) -> Any:
+    if oid == _TIMESTAMPTZ:
+        return arrow.timestamp("us", "UTC")
+    if oid == _INTERVAL:
+        return arrow.month_day_nano_interval()
+    return arrow.type_for_alias(_ARROW.get(oid, "string"))
+
+
+def _decimal_type(arrow: Any, typmod: int, numbers: list[Any]) -> Any:
+    """The declared precision and scale where Arrow has them, or else what the numbers need."""
+    if not all(number.is_finite() for number in numbers):
+        raise ValueError("its decimals have neither NaN nor infinity")
+    precision, scale = precision_and_scale(typmod)
+    if typmod < 0 or not 0 <= scale <= precision <= _DIGITS_256:
+        scale = max((-number.as_tuple().exponent for number in numbers), default=0)
+        whole = max((max(number.adjusted() + 1, 0) for number in numbers), default=0)
+        precision = max(_DIGITS_128, whole + scale)
+    return (arrow.decimal128 if precision <= _DIGITS_128 else arrow.decimal256)(precision, scale)

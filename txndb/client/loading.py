@@ -1,0 +1,218 @@
+"""Results, which arrive as text, to Python values, by type OID. A type that Python has nothing for stays a str.
+
+What no value of the Python type means, as the year 10000 or infinity, raises DataError when it is fetched.
+"""
+
+from __future__ import annotations
+
+import datetime
+import ipaddress
+import json
+import re
+from collections.abc import Awaitable, Callable
+from decimal import Decimal
+from typing import Any, Final
+from uuid import UUID
+
+from txndb.client.errors import DataError, Error, InterfaceError
+from txndb.client.oids import ARRAY_OF, FIRST_DEFINED_OID, RANGES
+from txndb.client.wire import Answer
+from txndb.client.wrapped import Multirange, Range
+
+Load = Callable[[bytes], Any]
+
+
+def _load_bytes(raw: bytes) -> bytes:
+    if raw[:2] != b"\\x":
+        raise DataError(f"bytea output is not hexadecimal: {raw[:20]!r}")
+    return bytes.fromhex(raw[2:].decode())
+
+
+def _load_date(raw: bytes) -> datetime.date:
+    try:
+        return datetime.date.fromisoformat(raw.decode())
+    except ValueError:
+        raise DataError(f"no Python date means {raw.decode()}", sqlstate="22008") from None
+
+
+def _load_timestamp(raw: bytes) -> datetime.datetime:
+    try:
+        return datetime.datetime.fromisoformat(raw.decode())
+    except ValueError:
+        raise DataError(f"no Python datetime means {raw.decode()}", sqlstate="22008") from None
+
+
+_INTERVAL: Final = re.compile(
+    r"(?:(-?\+?\d+) years? ?)?(?:(-?\+?\d+) mons? ?)?(?:(-?\+?\d+) days? ?)?"
+    r"(?:([-+]?)(\d+):(\d\d):(\d\d)(?:\.(\d{1,6}))?)?$"
+)
+
+
+def interval_parts(raw: bytes) -> tuple[int, int, int]:
+    """Months, days and microseconds."""
+    found = _INTERVAL.match(raw.decode())
+    if found is None:
+        raise DataError(f"{raw.decode()} is not an interval in the style postgres", sqlstate="22015")
+    years, months, days, sign, hours, minutes, seconds, fraction = found.groups("0")
+    clock_us = ((int(hours) * 60 + int(minutes)) * 60 + int(seconds)) * 1_000_000 + int(
+        fraction.ljust(6, "0")
+    )
+    return int(years) * 12 + int(months), int(days), -clock_us if sign == "-" else clock_us
+
+
+def _load_interval(raw: bytes) -> datetime.timedelta:
+    months, days, clock_us = interval_parts(raw)
+    years = int(months / 12)
+    try:
+        return datetime.timedelta(years * 365 + (months - years * 12) * 30 + days, microseconds=clock_us)
+    except OverflowError:
+        raise DataError(f"no Python timedelta means {raw.decode()}", sqlstate="22015") from None
+
+
+def _load_time(raw: bytes) -> datetime.time:
+    if raw.startswith(b"24"):
+        raise DataError(f"no Python time means {raw.decode()}", sqlstate="22008")
+    return datetime.time.fromisoformat(raw.decode())
+
+
+def _load_inet(raw: bytes) -> object:
+    return (ipaddress.ip_interface if b"/" in raw else ipaddress.ip_address)(raw.decode())
+
+
+def _load_range(bound: Load) -> Load:
+    def load(raw: bytes) -> Range[Any]:
+        if raw == b"empty":
+            return Range(empty=True)
+        lower, upper = (bound(text.strip(b'"')) if text else None for text in raw[1:-1].split(b","))
+        return Range(lower, upper, chr(raw[0]) + chr(raw[-1]))
+
+    return load
+
+
+def _load_multirange(part: Load) -> Load:
+    return lambda raw: Multirange(map(part, re.findall(rb"[\[(][^\])]*[\])]", raw)))
+
+
+_ARRAY_TOKEN: Final = re.compile(r'[{},]|"((?:[^"\\]|\\.)*)"|[^{},"]+')
+
+
+def load_array(element: Load) -> Callable[[bytes], list[Any]]:
+    """For arrays of any dimensions, as nested lists; lower bounds are left out."""
+
+    def load(raw: bytes) -> list[Any]:
+        root: list[Any] = []
+        stack = [root]
+        text = raw.decode()
+        for token in _ARRAY_TOKEN.finditer(text[text.index("{") :]):
+            piece = token[0]
+            if piece == "{":
+                inner: list[Any] = []
+                stack[-1].append(inner)
+                stack.append(inner)
+            elif piece == "}":
+                stack.pop()
+            elif token[1] is not None:
+                stack[-1].append(element(re.sub(r"\\(.)", r"\1", token[1]).encode()))
+            elif piece != ",":
+                stack[-1].append(None if piece == "NULL" else element(piece.encode()))
+        loaded: list[Any] = root[0]
+        return loaded
+
+    return load
+
+
+_LOADERS: Final[dict[int, Load]] = {
+    16: lambda raw: raw == b"t",
+    17: _load_bytes,
+    20: int,
+    21: int,
+    23: int,
+    26: int,
+    700: float,
+    701: float,
+    1082: _load_date,
+    1083: _load_time,
+    1266: _load_time,
+    1114: _load_timestamp,
+    1184: _load_timestamp,
+    1186: _load_interval,
+    1700: lambda raw: Decimal(raw.decode()),
+    2950: lambda raw: UUID(raw.decode()),
+    114: json.loads,
+    3802: json.loads,
+    869: _load_inet,
+    650: lambda raw: ipaddress.ip_network(raw.decode()),
+    **dict.fromkeys((18, 19, 25, 1042, 1043), bytes.decode),
+}
+_LOADERS.update({single: _load_range(_LOADERS[bound]) for bound, (single, _) in RANGES.items()})
+_LOADERS.update({multiple: _load_multirange(_LOADERS[single]) for single, multiple in RANGES.values()})
+_LOADERS.update({array: load_array(_LOADERS.get(oid, bytes.decode)) for oid, array in ARRAY_OF.items()})
+_ELEMENT_OF: Final = {array: oid for oid, array in ARRAY_OF.items()}
+
+
+def loader(type_oid: int) -> Load:
+    """The function from the text of a built-in type to its Python value."""
+    return _LOADERS.get(type_oid, bytes.decode)
+
+
+def precision_and_scale(typmod: int) -> tuple[int, int]:
+    """Of a NUMERIC(p, s); the scale has eleven bits and a sign."""
+    return (typmod - 4) >> 16 & 0xFFFF, (((typmod - 4) & 0x7FF) ^ 0x400) - 0x400
+
+
+class Loaders:
+    """Those of one connection: the built-in ones, the program's own, and those for arrays of the database's types."""
+
+    def __init__(self) -> None:
+        self._known = dict(_LOADERS)
+        self._elements = dict(_ELEMENT_OF)
+        self._failed: dict[int, Load] = {}
+
+    def of(self, type_oid: int) -> Load:
+        """The function from a result's text to its Python value."""
+        return self._known.get(type_oid) or self._failed.get(type_oid, bytes.decode)
+
+    def element_of(self, type_oid: int) -> int | None:
+        """Of an array type, the type of its elements."""
+        return self._elements.get(type_oid)
+
+    def register(self, type_oid: int, load: Load) -> None:
+        """Make values of a type with `load` from now on, in arrays too."""
+        self._known[type_oid] = load
+        self._known |= {array: load_array(load) for array, oid in self._elements.items() if oid == type_oid}
+
+    def unknown_in(self, answer: Answer) -> list[int]:
+        """The types that the server must be asked about: those that are new, and whose text may be an array's."""
+        return [
+            column.type_oid
+            for at, column in enumerate(answer.columns or ())
+            if column.type_oid not in self._known
+            and any((row[at] or b"").endswith(b"}") for row in answer.rows)
+        ]
+
+    async def learn(self, oids: list[int], ask: Callable[[str], Awaitable[Answer]]) -> None:
+        """Find out from the catalogue which of the types are arrays, and of what."""
+
+        async def number(column: str, oid: int, condition: str = "true") -> int:
+            rows = (
+                await ask(f"SELECT {column} FROM pg_catalog.pg_type WHERE oid = {oid} AND {condition}")
+            ).rows
+            return int(rows[0][0] or 0) if rows else 0
+
+        for oid in oids:
+            element = await number("typelem", oid, "typcategory = 'A' AND typdelim = ','")
+            while element >= FIRST_DEFINED_OID and (base := await number("typbasetype", element)):
+                element = base
+            if element:
+                self._elements[oid] = element
+            self._known[oid] = load_array(self.of(element)) if element else bytes.decode
+
+    def fail(self, oids: list[int], error: Error) -> None:
+        """They could not be learnt: until they are, fetching one of their values raises."""
+
+        def refuse(raw: bytes) -> None:
+            raise InterfaceError(
+                f"the statement ran, but the type of a column is unknown: {error}"
+            ) from error
+
+        self._failed |= dict.fromkeys(oids, refuse)

@@ -1,0 +1,181 @@
+"""What a cursor of either driver holds: one statement's outcome at a time, rows converted as they are fetched."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Generic, Protocol, TypeVar
+
+from txndb.client import frames
+from txndb.client.errors import InterfaceError, ProgrammingError
+from txndb.client.loading import Loaders, precision_and_scale
+from txndb.client.wire import Answer
+from txndb.pgwire.backend import Column
+
+Row = tuple[Any, ...]
+Description = tuple[tuple[str, int, None, int | None, int | None, int | None, None], ...]
+
+_COUNTED: Final = frozenset(("INSERT", "UPDATE", "DELETE", "SELECT", "COPY", "FETCH", "MOVE", "MERGE"))
+
+
+class Owner(Protocol):
+    """What results need of their connection."""
+
+    @property
+    def loaders(self) -> Loaders: ...
+    def must_be_open(self) -> None: ...
+
+
+C = TypeVar("C", bound=Owner)
+
+
+class Results(Generic[C]):
+    """All of a cursor that does not wait."""
+
+    def __init__(self, connection: C) -> None:
+        self._connection: C | None = connection
+        self._answers: list[Answer] = []
+        self._columns: tuple[Column, ...] | None = None
+        self._loaders: list[Callable[[bytes], Any]] = []
+        self._rows: list[list[bytes | None]] = []
+        self._at = 0
+        self._rowcount = -1
+        self._tag = ""
+        self.arraysize = 1
+        self.lastrowid = None
+
+    # what happened
+
+    @property
+    def connection(self) -> C:
+        """The connection of this cursor."""
+        return self._open()
+
+    @property
+    def description(self) -> Description | None:
+        """Seven items a column (name, type OID, None, size, precision, scale, None), or None without a result set."""
+        if self._columns is None:
+            return None
+        return tuple(_describe(column) for column in self._columns)
+
+    @property
+    def rowcount(self) -> int:
+        """Rows of the last statement, -1 when it has no count."""
+        return self._rowcount
+
+    @property
+    def rownumber(self) -> int | None:
+        """The 0-based index of the next row, None without a result set."""
+        return self._at if self._columns is not None else None
+
+    @property
+    def statusmessage(self) -> str:
+        """The command tag of the last statement, such as INSERT 0 1."""
+        return self._tag
+
+    def _open(self) -> C:
+        if self._connection is None:
+            raise InterfaceError("the cursor is closed")
+        self._connection.must_be_open()
+        return self._connection
+
+    def nextset(self) -> bool | None:
+        """Go to the next statement's result; None when there is none."""
+        self._open()
+        if not self._answers:
+            self._rows, self._columns = [], None
+            return None
+        self._next_answer()
+        return True
+
+    def setinputsizes(self, sizes: object) -> None:
+        """Nothing to prepare: sizes are found when values are sent."""
+        self._open()
+
+    def setoutputsize(self, size: int, column: int | None = None) -> None:
+        """Nothing to prepare: large values are fetched whole."""
+        self._open()
+
+    def _forget(self) -> None:
+        self._answers, self._rows, self._columns, self._tag = [], [], None, ""
+        self._rowcount, self._at = -1, 0
+
+    def _next_answer(self) -> None:
+        self._at = 0
+        if not self._answers:
+            return
+        answer = self._answers.pop(0)
+        self._rows = answer.rows
+        self._tag = answer.tag
+        self._columns = answer.columns
+        if answer.columns is not None:
+            self._loaders = [self._open().loaders.of(column.type_oid) for column in answer.columns]
+            self._rowcount = len(answer.rows)
+        else:
+            self._rowcount = _count(answer.tag)
+
+    def _hold(self, answers: list[Answer]) -> None:
+        self._answers = answers
+        self._next_answer()
+
+    def _hold_counts(self, answers: list[Answer]) -> None:
+        counts = [_count(answer.tag) for answer in answers]
+        self._rowcount = sum(counts) if counts and min(counts) >= 0 else (-1 if counts else 0)
+        self._tag = answers[-1].tag if answers else ""
+
+    def _close(self) -> None:
+        self._forget()
+        self._connection = None
+
+    # fetching
+
+    def _must_have_rows(self) -> tuple[Column, ...]:
+        self._open()
+        if self._columns is None:
+            raise ProgrammingError("the last statement gave no rows")
+        return self._columns
+
+    def _take(self, count: int | None = None) -> list[list[bytes | None]]:
+        self._must_have_rows()
+        rows = self._rows[self._at : None if count is None else self._at + count]
+        self._at += len(rows)
+        return rows
+
+    def _load(self, row: list[bytes | None]) -> Row:
+        return tuple(
+            [None if raw is None else load(raw) for load, raw in zip(self._loaders, row, strict=True)]
+        )
+
+    def _one(self) -> Row | None:
+        rows = self._take(1)
+        return self._load(rows[0]) if rows else None
+
+    def _many(self, size: int | None) -> list[Row]:
+        return [self._load(row) for row in self._take(self.arraysize if size is None else size)]
+
+    def _all(self) -> list[Row]:
+        return self._many(len(self._rows))
+
+    def _texts(self) -> list[tuple[str | None, ...]]:
+        return [tuple([None if raw is None else raw.decode() for raw in row]) for row in self._take()]
+
+    def _arrow_table(self) -> Any:
+        return frames.arrow_table(self._must_have_rows(), self._take, self._open().loaders)
+
+    def _data_frame(self) -> Any:
+        return frames.data_frame(self._must_have_rows(), self._take, self._open().loaders)
+
+
+def _describe(column: Column) -> tuple[str, int, None, int | None, int | None, int | None, None]:
+    size: int | None = column.type_len if column.type_len >= 0 else None
+    precision = scale = None
+    if column.type_oid == 1700 and column.typmod >= 4:
+        precision, scale = precision_and_scale(column.typmod)
+    elif column.type_oid in (1042, 1043) and column.typmod >= 4:
+        size = column.typmod - 4
+    return column.name, column.type_oid, None, size, precision, scale, None
+
+
+def _count(tag: str) -> int:
+    word, _, rest = tag.partition(" ")
+    number = rest.rpartition(" ")[2]
+    return int(number) if word in _COUNTED and number.isdecimal() else -1

@@ -1,0 +1,34 @@
+"""Values of SQL for which Python has no type of its own."""
+
+from __future__ import annotations
+
+from typing import Generic, TypeVar
+
+import msgspec
+
+from txndb.client.errors import DataError
+
+T = TypeVar("T")
+
+
+class Json(msgspec.Struct, frozen=True):
+    """A parameter to be sent as JSON although it is a list, a scalar or None. A dict needs no wrapping."""
+
+    value: object
+
+
+class Range(msgspec.Struct, Generic[T], frozen=True):
+    """A range; a bound of None is none. `bounds` says which of them belong to it."""
+
+    lower: T | None = None
+    upper: T | None = None
+    bounds: str = "[)"
+    empty: bool = False
+
+    def __post_init__(self) -> None:
+        if self.bounds not in ("[)", "[]", "(]", "()"):
+            raise DataError(f"{self.bounds!r} are not the bounds of a range", sqlstate="22000")
+
+
+class Multirange(list[Range[T]]):
+    """Ranges as one value; a plain list of them is an array."""

@@ -1,0 +1,131 @@
+"""The driver's connections and cursors as SQLAlchemy's pools hold them.
+
+An engine for asyncio calls them like blocking ones, in a greenlet that may await.
+"""
+
+from __future__ import annotations
+
+import itertools
+from typing import Any, Self, TypeVar
+
+from sqlalchemy.engine import AdaptedConnection
+from sqlalchemy.util import await_
+
+from txndb import aio
+from txndb.client import Connection, Cursor
+from txndb.client.dialogue import Dialogue
+from txndb.client.placeholders import Parameters
+from txndb.client.results import Row
+from txndb.client.waiting import BLOCKING, Steps, finish
+
+T = TypeVar("T")
+
+
+class PooledCursor(Cursor):
+    """Holds all rows of its result."""
+
+    def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
+        if parameters is not None and not parameters:  # without any, a text may hold several statements
+            return super().execute(sql.replace("%%", "%"))
+        return super().execute(sql, parameters)
+
+    async def _async_soft_close(self) -> None:
+        """SQLAlchemy asks to release what would have to be awaited later: a cursor holds nothing of that kind."""
+
+
+class StreamingCursor(PooledCursor):
+    """Fetches the rows of a query from a cursor on the server, as they are asked for."""
+
+    server_side = True
+
+    def __init__(self, connection: PooledConnection, name: str) -> None:
+        super().__init__(connection)
+        self.name = name
+        self._owner = connection
+        self._held = connection.autocommit
+        self._declared_in: int | None = None
+
+    def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
+        hold = "WITH HOLD" if self._held else "WITHOUT HOLD"
+        super().execute(f"DECLARE {self.name} NO SCROLL CURSOR {hold} FOR {sql}", parameters)
+        self._declared_in = self._owner.ended_count
+        return super().execute(f"FETCH 0 FROM {self.name}")  # for the description
+
+    def _fetch(self, count: int | str) -> list[Row]:
+        super().execute(f"FETCH {count} FROM {self.name}")
+        return super().fetchall()
+
+    def fetchone(self) -> Row | None:
+        return next(iter(self._fetch(1)), None)
+
+    def fetchmany(self, size: int | None = None) -> list[Row]:
+        count = self.arraysize if size is None else size
+        return self._fetch(count) if count > 0 else []
+
+    def fetchall(self) -> list[Row]:
+        return self._fetch("ALL")
+
+    def close(self) -> None:
+        owner, declared_in, self._declared_in = self._owner, self._declared_in, None
+        # To close one that went with its transaction would make the next transaction fail.
+        exists = declared_in is not None and (self._held or declared_in == owner.ended_count)
+        if exists and not owner.closed and owner.status != "E":
+            super().execute(f"CLOSE {self.name}")
+        super().close()
+
+
+class PooledConnection(Connection):
+    """Knows in which modes its transactions begin."""
+
+    def __init__(self, dialogue: Dialogue) -> None:
+        super().__init__(dialogue)
+        # Programs prepare a session when the pool makes it (SET search_path …), so the pool must see each new one.
+        dialogue.reconnects = False
+        self.modes: dict[str, str] = {}
+        self.ended_count = 0
+        self._cursor_numbers = itertools.count(1)
+
+    @property
+    def broken(self) -> bool:
+        """The conversation with its server is over."""
+        return self._dialogue.wire.closed
+
+    def set_mode(self, aspect: str, words: str) -> None:
+        """What BEGIN says about one aspect of a transaction from now on."""
+        self.modes[aspect] = words
+        self._dialogue.begin_with(" ".join(self.modes.values()))
+
+    def cursor(self) -> Cursor:
+        self.must_be_open()
+        return PooledCursor(self)
+
+    def streaming_cursor(self) -> StreamingCursor:
+        """For `stream_results`."""
+        return StreamingCursor(self, f"txndb_cursor_{next(self._cursor_numbers)}")
+
+    def commit(self) -> None:
+        self.ended_count += 1
+        super().commit()
+
+    def rollback(self) -> None:
+        self.ended_count += 1
+        super().rollback()
+
+
+class AwaitingConnection(PooledConnection, AdaptedConnection):
+    """Awaits where the other one blocks; its `driver_connection` is a `txndb.aio.Connection`."""
+
+    def __init__(self, dialogue: Dialogue) -> None:
+        super().__init__(dialogue)
+        self._connection: Any = aio.Connection(dialogue)
+
+    def _in_turn(self, steps: Steps[T]) -> T:
+        result: T = await_(self._connection.in_turn(steps))
+        return result
+
+    def close(self) -> None:
+        await_(self._dialogue.close())
+
+    def terminate(self) -> None:
+        """Close where nothing can be awaited, as in the garbage collector."""
+        finish(self._dialogue.close(BLOCKING))

@@ -1,0 +1,169 @@
+"""The dialects: PostgreSQL's, over txndb's drivers.
+
+Their name stays "postgresql", by which Alembic, `postgresql_where=` and `with_variant` find what applies.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from typing import Any, Final
+
+from sqlalchemy import event, pool
+from sqlalchemy.dialects.postgresql.base import PGDialect, PGExecutionContext
+from sqlalchemy.engine import URL, Engine
+from sqlalchemy.util import await_
+
+import txndb
+from txndb.aio.waiting import Suspending
+from txndb.client.dial import Dialer, dialer_for
+from txndb.client.dialogue import Dialogue, read_arguments
+from txndb.client.target import Target
+from txndb.client.waiting import BLOCKING, Waiter, finish
+from txndb.sqlalchemy.columntypes import COLUMN_TYPES
+from txndb.sqlalchemy.connections import AwaitingConnection, PooledConnection
+from txndb.sqlalchemy.urls import arguments_of
+
+_JSON_OIDS: Final = (114, 3802)
+_NETWORK_OIDS: Final = (650, 869)
+
+
+class _EmbeddedNodes:
+    """Keeps an engine's embedded database open while connections come and go: all of them reach the same one."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._kept: dict[Target, Dialer] = {}
+
+    def dialer_for(self, target: Target) -> Dialer:
+        if not target.embedded:
+            return dialer_for(target)
+        with self._lock:
+            if target not in self._kept:
+                self._kept[target] = dialer_for(target)
+            return self._kept[target].share()
+
+    def release(self, *_: object) -> None:
+        with self._lock:
+            while self._kept:
+                self._kept.popitem()[1].close()
+
+    def release_later(self) -> None:
+        """For the garbage collector, which may run in the node's own thread, or under the dialers' lock."""
+        if self._kept:
+            threading.Thread(target=self.release, name="txndb-release").start()
+
+
+class _ExecutionContext(PGExecutionContext):
+    def create_server_side_cursor(self) -> Any:
+        return self._dbapi_connection.streaming_cursor()
+
+
+class TxndbDialect(PGDialect):
+    """For `create_engine`."""
+
+    driver = "txndb"
+    colspecs = COLUMN_TYPES
+    execution_ctx_cls = _ExecutionContext
+    supports_statement_cache = True
+    supports_server_side_cursors = True
+    supports_sane_multi_rowcount = True
+    supports_native_decimal = True
+    supports_native_json_deserialization = True
+    returns_native_bytes = True
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)  # type: ignore[no-untyped-call]
+        self._nodes = _EmbeddedNodes()
+        weakref.finalize(self, self._nodes.release_later).atexit = False
+
+    @classmethod
+    def import_dbapi(cls) -> Any:
+        return txndb
+
+    @classmethod
+    def get_async_dialect_cls(cls, url: URL) -> type[TxndbDialect]:
+        return AsyncTxndbDialect
+
+    @classmethod
+    def engine_created(cls, engine: Engine) -> None:
+        assert isinstance(engine.dialect, TxndbDialect)
+        event.listen(engine, "engine_disposed", engine.dialect._nodes.release)
+
+    def create_connect_args(self, url: URL) -> tuple[list[str], dict[str, Any]]:
+        return [], arguments_of(url)
+
+    def connect(self, *_: Any, **arguments: Any) -> Any:
+        return PooledConnection(finish(self._open(BLOCKING, arguments)))
+
+    async def _open(self, waiter: Waiter, arguments: dict[str, Any]) -> Dialogue:
+        target, manner = read_arguments(**arguments)
+        dialer = await waiter.call(lambda: self._nodes.dialer_for(target), lambda unused: unused.close())
+        dialogue = await Dialogue.open(dialer, waiter, manner)
+        if (deserialize := self._json_deserializer) is not None:
+            for oid in _JSON_OIDS:
+                dialogue.loaders.register(oid, lambda raw: deserialize(raw.decode()))
+        if self._native_inet_types is False:
+            for oid in _NETWORK_OIDS:
+                dialogue.loaders.register(oid, bytes.decode)
+        return dialogue
+
+    def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
+        return isinstance(e, txndb.Error) and connection is not None and bool(connection.broken)
+
+    def do_ping(self, dbapi_connection: Any) -> bool:
+        autocommit, dbapi_connection.autocommit = dbapi_connection.autocommit, True
+        try:
+            dbapi_connection.execute("SELECT 1")
+        finally:
+            dbapi_connection.autocommit = autocommit
+        return True
+
+    # the modes of transactions
+
+    def get_isolation_level_values(self, dbapi_conn: Any) -> Any:
+        return ("AUTOCOMMIT", "READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
+
+    def get_isolation_level(self, dbapi_connection: Any) -> Any:
+        idle = not dbapi_connection.in_transaction
+        (level,) = dbapi_connection.execute("SHOW transaction_isolation").fetchone()
+        if idle:
+            dbapi_connection.rollback()
+        return level.upper()
+
+    def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
+        dbapi_connection.autocommit = level == "AUTOCOMMIT"
+        dbapi_connection.set_mode("isolation", "" if level == "AUTOCOMMIT" else f"ISOLATION LEVEL {level}")
+
+    def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
+        return bool(dbapi_conn.autocommit)
+
+    def set_readonly(self, connection: Any, value: bool) -> None:
+        connection.set_mode("access", "READ ONLY" if value else "")
+
+    def get_readonly(self, connection: Any) -> bool:
+        return bool(connection.modes.get("access"))
+
+    def set_deferrable(self, connection: Any, value: bool) -> None:
+        connection.set_mode("deferrable", "DEFERRABLE" if value else "")
+
+    def get_deferrable(self, connection: Any) -> bool:
+        return bool(connection.modes.get("deferrable"))
+
+
+class AsyncTxndbDialect(TxndbDialect):
+    """For `create_async_engine`."""
+
+    is_async = True
+    has_terminate = True
+    supports_statement_cache = True
+    poolclass = pool.AsyncAdaptedQueuePool
+
+    def connect(self, *_: Any, **arguments: Any) -> Any:
+        return AwaitingConnection(await_(self._open(Suspending(), arguments)))
+
+    def do_terminate(self, dbapi_connection: Any) -> None:
+        dbapi_connection.terminate()
+
+    def get_driver_connection(self, connection: Any) -> Any:
+        return connection.driver_connection

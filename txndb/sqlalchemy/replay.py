@@ -1,0 +1,94 @@
+"""Replaying SQLAlchemy's transactions, by the rules of `txndb.client.retry`.
+
+All attempts use one connection of the pool, where the server keeps the transaction's age. Each gets a new session, so
+that no object remembers what a lost attempt did.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from sqlalchemy.engine import Connection, Engine
+from sqlalchemy.exc import ArgumentError, DBAPIError
+
+from txndb.client.retry import ATTEMPTS_MAX, Replays
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine, async_sessionmaker
+    from sqlalchemy.orm import sessionmaker
+
+T = TypeVar("T")
+
+
+def run_transaction(
+    source: Engine | sessionmaker[Any], fn: Callable[[Any], T], *, attempts: int = ATTEMPTS_MAX
+) -> T:
+    """Run `fn` in a transaction and commit it, replaying both while that may help. Gives what `fn` gave.
+
+    `fn` gets a connection of an engine, or a session of a sessionmaker, and must not commit.
+    """
+    replays = Replays(attempts)
+
+    def attempt(connection: Connection) -> T:
+        if callable(source):
+            with source(bind=connection) as session, session.begin():
+                return fn(session)
+        with connection.begin():
+            return fn(connection)
+
+    while True:
+        with _engine_of(source).connect() as connection:
+            _must_not_autocommit(connection)
+            while not connection.invalidated:  # it would reconnect without the engine's execution options
+                try:
+                    return attempt(connection)
+                except DBAPIError as error:
+                    if not replays.allow(error.orig):
+                        raise
+                connection.rollback()
+                time.sleep(replays.pause_s())
+
+
+async def run_transaction_async(
+    source: AsyncEngine | async_sessionmaker[Any],
+    fn: Callable[[Any], Awaitable[T]],
+    *,
+    attempts: int = ATTEMPTS_MAX,
+) -> T:
+    """`run_transaction` for asyncio."""
+    replays = Replays(attempts)
+
+    async def attempt(connection: Any) -> T:
+        if callable(source):
+            async with source(bind=connection) as session, session.begin():
+                return await fn(session)
+        async with connection.begin():
+            return await fn(connection)
+
+    while True:
+        async with _engine_of(source).connect() as connection:
+            _must_not_autocommit(connection.sync_connection)
+            while not connection.invalidated:
+                try:
+                    return await attempt(connection)
+                except DBAPIError as error:
+                    if not replays.allow(error.orig):
+                        raise
+                await connection.rollback()
+                await asyncio.sleep(replays.pause_s())
+
+
+def _engine_of(source: Any) -> Any:
+    if not callable(source):
+        return source
+    if source.kw.get("binds") or not hasattr(source.kw.get("bind"), "connect"):
+        raise ArgumentError("run_transaction needs a sessionmaker that is bound to one engine")
+    return source.kw["bind"]
+
+
+def _must_not_autocommit(connection: Connection) -> None:
+    if connection.connection.autocommit:
+        raise ArgumentError("run_transaction cannot replay with AUTOCOMMIT: what has run would run twice")

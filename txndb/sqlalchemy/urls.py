@@ -1,0 +1,36 @@
+"""SQLAlchemy's URLs as arguments of `txndb.connect`.
+
+SQLAlchemy reads a URL before any dialect sees it, and allows one port: in `a,b:7432` it is that of all hosts. Hosts
+with different ports are written `?host=a:1&host=b:2`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from sqlalchemy.engine import URL
+
+_OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", "sslmode")
+
+
+def arguments_of(url: URL) -> dict[str, Any]:
+    """Without a host the path names a directory; without that too the database is in memory."""
+    query = dict(url.normalized_query)
+    hosts = [_with_port(host, url.port) for host in url.host.split(",")] if url.host else []
+    hosts += query.pop("host", ())
+    dialing = {name: query.pop(name)[-1] for name in _OF_DIALING if name in query}
+    database = query.pop("database", (None,))[-1]
+    remote = bool(hosts or url.port)
+    authority = ",".join(hosts) or f":{url.port}"
+    return {
+        "target": f"txndb://{authority}?{urlencode(dialing)}" if remote else url.database or None,
+        "database": (url.database or database) if remote else database,
+        "user": url.username,
+        "password": url.password,
+        "options": {name: values[-1] for name, values in query.items()},
+    }
+
+
+def _with_port(host: str, port: int | None) -> str:
+    return (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")
