@@ -110,6 +110,9 @@ class FakeSession:
         self._prepared: dict[str, Prepared] = {}
         self._portals: dict[str, Portal] = {}
 
+    def attach(self, client, on_end) -> None:
+        self.client = client
+
     def give_long_answers(self) -> None:
         pass
 

@@ -12,6 +12,7 @@ it got with each span, and age=N.
     prepare NAME anchor=K k=v …            validate NAME at=N [K|A..B …]      default: everything read
     decide NAME anchor=K at=N K K …        (first and last key of each participant)
     resolve NAME at=N K … | recover NAME anchor=K | forget NAME anchor=K | release NAME | check NAME
+    loosen NAME NUMBER [shared=K,…] [freed=K,…]
     splitat KEY ID
     apply [N]                              commit and apply N (default all) of the entries proposed, as one batch
     newterm [lost=N]                       another leader on the same replicated state; the last N proposals are lost
@@ -371,6 +372,11 @@ class RangeScript:
         _, txn, token = self._txn(command)
         at = stamp(int(command.options["at"])) if "at" in command.options else Timestamp(0)
         self._send(api.Ingest(txn, token, self._writes(command, "age", "token", "at"), at))
+
+    def _do_loosen(self, command: Command) -> None:
+        _, txn, token = self._txn(command)
+        shared, freed = (command.options.get(name, "").encode().split(b",") for name in ("shared", "freed"))
+        self._send(api.Loosen(txn, token, int(command.args[1]), shared, freed))
 
     def _do_validate(self, command: Command) -> None:
         name, txn, token = self._txn(command)

@@ -107,8 +107,8 @@ def test_nor_the_words_for_who_waited_too_long() -> None:
     wanted.append((row(HELD - 1) + b"a", None, EXCLUSIVE))
     assert not table.acquire(writer, wanted, "w")
     (waiter,) = table.waiters()
-    assert steps_of(lambda: table.blocker(waiter)) < STEPS_PER_KEY * len(wanted)
-    assert table.blocker(waiter) is holder
+    assert steps_of(lambda: table.blockers(waiter)[0]) < STEPS_PER_KEY * len(wanted)
+    assert table.blockers(waiter)[0] is holder
 
 
 def test_nor_does_who_holds_them_when_it_asks_for_more_or_commits() -> None:

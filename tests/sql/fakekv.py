@@ -157,7 +157,8 @@ class FakeTxn:
         self.locked: dict[bytes, Lock] = {}
         self.done = False
         self.sealed = False
-        self.newest = Timestamp(0)
+        self.newest = self.newest_locked = Timestamp(0)
+        self.attempt, self.patient, self.asking = age[1], False, 0
         self.lock_wait_us = 0
         self.not_after: int | None = None
 
@@ -234,7 +235,13 @@ class FakeTxn:
         self.undo.append((key, key in self.writes, self.writes.get(key)))
         self.writes[key] = value
 
-    def glance(self) -> FakeTxn:
+    def lock_mark(self) -> tuple[int, int]:
+        return len(self.locked), 0
+
+    async def loosen(self, mark: tuple[int, int]) -> None:
+        self.locked.update((key, Lock.SHARED) for key in list(self.locked)[mark[0] :])
+
+    def glance(self, *, at_once: bool = False) -> FakeTxn:
         return self
 
     @property

@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from txndb.clock import Clock
+from txndb.cluster import surveyor
 from txndb.cluster.body import Body
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import BOUND_MAX_US, ClockBound
@@ -571,6 +572,8 @@ class Node:
             return whereabouts.answer(self, payload)
         if method == claim.METHOD:
             return claim.answer_claim(self.cluster_id, self.node, self.membership.members, payload)
+        if method == surveyor.METHOD:
+            return self.sql.surveyor.on_call(payload)
         if method == "cluster-id":
             return self.cluster_id
         if method == "debug.checksums":

@@ -8,6 +8,7 @@ from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.members.joining import START_TIMEOUT_US
 from txndb.cluster.notifier import Notifier
 from txndb.cluster.role import NodeRole
+from txndb.cluster.surveyor import Surveyor
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.ids import NodeId
@@ -52,6 +53,7 @@ class SqlNode:
             host=node,
         )
         self.notifier = Notifier(node, self.services.notifications)
+        self.surveyor = Surveyor(node, self.services.sessions)
 
     async def start(self) -> None:
         """Write the first rows of a cluster that has none: a new one, or one whose first start was cut short.
@@ -133,3 +135,4 @@ class SqlNode:
         """Called about once a second."""
         self.leases.on_time()
         self.notifier.on_time()
+        self.surveyor.on_time()

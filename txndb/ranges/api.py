@@ -49,6 +49,8 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     want_values: bool = True
     wait_us: int = 0
     """Longest wait for the locks; 0: no bound."""
+    patient: bool = False
+    """It waits for others that are patient too, whatever their age (READ COMMITTED). Since cluster version 3."""
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -63,6 +65,10 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     reverse: bool
     program: bytes
     wait_us: int = 0
+    patient: bool = False
+    may_pass: bool = False
+    """Where an older transaction writes in the page, lock the rows chosen and not the span: the gateway reads it again
+    at the commit timestamp. Since cluster version 3."""
 
 
 class SnapshotGet(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -81,6 +87,8 @@ class SnapshotScan(msgspec.Struct, frozen=True, array_like=True, tag=4):
     limit: int
     reverse: bool
     program: bytes
+    beside: bytes = b""
+    """The attempt that asks while it commits: its own writes are not waited for. Since cluster version 3."""
 
 
 class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
@@ -215,6 +223,17 @@ class Bound(msgspec.Struct, frozen=True, array_like=True, tag=19):
     candidate: Timestamp
 
 
+class Loosen(msgspec.Struct, frozen=True, array_like=True, tag=20):
+    """Of points locked EXCLUSIVE, keep some SHARED and free others. `number` rises with each request of an attempt,
+    so that a late copy does nothing. Since cluster version 3."""
+
+    txn: TxnMeta
+    token: bytes
+    number: int
+    shared: list[bytes]
+    freed: list[bytes]
+
+
 Request = (
     Get
     | Scan
@@ -235,6 +254,7 @@ Request = (
     | LockSpan
     | Ingest
     | Bound
+    | Loosen
 )
 
 
@@ -256,6 +276,8 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     rows: list[tuple[bytes, bytes]]
     newest: Timestamp
     resume: bytes
+    passed: bool = False
+    """Only the rows are locked (`Scan.may_pass`)."""
 
 
 class Ok(msgspec.Struct, frozen=True, array_like=True, tag=3):

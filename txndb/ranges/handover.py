@@ -37,6 +37,7 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
     points: list[tuple[bytes, Mode]]
     spans: list[tuple[bytes, bytes, Mode]]
     writes: list[bytes]
+    patient: bool = False
 
 
 class HandedTable(msgspec.Struct, frozen=True, array_like=True):
@@ -57,7 +58,14 @@ def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry
         return b""
     handed = [
         HandedEntry(
-            e.txn, e.token, int(e.state), e.bound, list(e.points.items()), list(e.spans), sorted(e.writes)
+            e.txn,
+            e.token,
+            int(e.state),
+            e.bound,
+            list(e.points.items()),
+            list(e.spans),
+            sorted(e.writes),
+            e.patient,
         )
         for e in entries
     ]
@@ -82,4 +90,5 @@ def _entry(handed: HandedEntry) -> LockEntry:
     entry.points = dict(handed.points)
     entry.spans = HeldSpans(handed.spans)
     entry.writes = dict.fromkeys(handed.writes)
+    entry.patient = handed.patient
     return entry

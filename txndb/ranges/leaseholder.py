@@ -161,6 +161,7 @@ class Leaseholder:
             api.LockSpan: self._on_lock_span,
             api.Ingest: self._on_ingest,
             api.Bound: self._on_bound,
+            api.Loosen: self._on_loosen,
         }
         self._completions: dict[type, Callable[[Proposal, Effect], None]] = {
             OnePhaseCommand: self._complete_outcome,
@@ -397,8 +398,8 @@ class Leaseholder:
         self._waits.wake_for_bounds(now_us)
 
     def _lock_timeout(self, waiter: Waiter) -> api.Refused:
-        blocker = self.locks.blocker(waiter)
-        holder = f" behind transaction {blocker.attempt.hex()}" if blocker is not None else ""
+        blockers = self.locks.blockers(waiter)
+        holder = f" behind transaction {blockers[0].attempt.hex()}" if blockers else ""
         return api.Refused(
             "55P03",
             "canceling statement due to lock timeout",
@@ -520,7 +521,7 @@ class Leaseholder:
         moved = self._moved(request.keys)
         if moved is not None:
             return moved
-        entry = self._open(request.txn, request.token)
+        entry = self._open(request.txn, request.token, request.patient)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.keys[0])
         if request.mode == FREE_ONLY:
@@ -578,12 +579,20 @@ class Leaseholder:
         rows = dict(page.rows)
         return [rows.get(key) for key in keys], Timestamp(page.max_version_ts)
 
-    def _open(self, txn: api.TxnMeta, token: bytes) -> LockEntry | None:
+    def _open(self, txn: api.TxnMeta, token: bytes, patient: bool = False) -> LockEntry | None:
         entry = self.locks.open(txn, token)
         if entry is None or entry.state is not EntryState.ACTIVE:
             return None
         if not entry.heard_us:
             entry.heard_us = self.clock.source.monotonic_us()
+            if entry.loosened is not None:  # its first request
+                entry.patient = patient
+        if (
+            entry.patient and not patient
+        ):  # from here on it goes by age, and may be in the way of an older one
+            entry.patient = False
+            self.locks.pump()
+            return self.locks.find(entry.attempt, entry.token)
         return entry
 
     def _acquire(
@@ -600,7 +609,7 @@ class Leaseholder:
         moved = self._moved_span(request.start, request.end)
         if moved is not None:
             return moved
-        entry = self._open(request.txn, request.token)
+        entry = self._open(request.txn, request.token, request.patient)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.start)
         page = self._page(request, NEWEST)
@@ -611,9 +620,12 @@ class Leaseholder:
         items = self._items_of_page(start, end, page, request.mode)
         if len(items) > RUN_MIN and entry.has_many_points and self.locks.is_free(entry, start, end):
             items = [(start, end, EXCLUSIVE)]
+        passed = request.may_pass and self.locks.has_older_writer(entry, start, end)
+        if passed:
+            items = [item for item in items if item[1] is None]
         if not self._acquire(entry, items, handle, request):
             return None
-        return api.Rows(entry.token, page.rows, page.newest, page.resume)
+        return api.Rows(entry.token, page.rows, page.newest, page.resume, passed)
 
     @staticmethod
     def _items_of_page(start: bytes, end: bytes, page: api.Rows, mode: int) -> list[Item]:
@@ -734,7 +746,7 @@ class Leaseholder:
         free_until = request.end
         for entry in self.locks.committing(request.start, request.end, request.at):
             first = self._pending(entry, request.start, request.end)
-            if first is None:
+            if first is None or entry.attempt == request.beside:
                 continue
             if first <= request.start or request.reverse:
                 self._wait_for_part(entry, max(first, request.start), handle, request)
@@ -1099,6 +1111,13 @@ class Leaseholder:
         if entry is not None and entry.state is EntryState.ACTIVE:
             if not request.token or request.token == entry.token:
                 self._end_entry(entry)
+        return api.Ok()
+
+    def _on_loosen(self, request: api.Loosen, handle: Handle) -> api.Response | None:
+        """Never "moved": its number must count here. What a split took away stays locked."""
+        entry = self.locks.find(request.txn.attempt, request.token)
+        if entry is not None:
+            self.locks.loosen(entry, request.number, request.shared, request.freed)
         return api.Ok()
 
     def _on_describe(self, request: api.Describe, handle: Handle) -> api.Response | None:

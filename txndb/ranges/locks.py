@@ -5,12 +5,13 @@ wound-wait; rules K1–K7, C3, S1, R1 and R4 of the transaction protocol bind it
 must survive a leader change is in prepare records, from which `adopt_prepared` rebuilds entries.
 
 The idea: one `LockEntry` per attempt at this range, named by a token. A request asks for items; whatever conflicts is
-either wounded (younger and not yet proposed) or waited for, in one queue ordered by age.
+either wounded (younger and not yet proposed) or waited for, in one queue ordered by age. Between two *patient*
+entries age does not count: neither wounds the other or queues behind it, and their gateways look for deadlocks.
 
 Invariants (checked by `validate`):
 1. No two entries hold conflicting locks on overlapping keys.
 2. An entry is in `entries` exactly while it holds a token; losing any lock involuntarily kills the whole entry (K1).
-3. No waiter is granted past an older conflicting waiter (K3).
+3. No waiter is granted past an older conflicting waiter (K3), unless both are patient.
 4. An entry that is proposed or prepared is never wounded (C3), and never waits (K2).
 5. Every waiter conflicts with some older or unwoundable holder, or some older waiter.
 
@@ -76,6 +77,8 @@ class LockEntry:
         "bound",
         "decided",
         "heard_us",
+        "loosened",
+        "patient",
         "points",
         "resolved",
         "spans",
@@ -105,6 +108,14 @@ class LockEntry:
         """Since when its gateway owes an answer whether the attempt lives (monotonic); 0: it owes none."""
         self.heard_us = 0
         """When the gateway was last known to hold this attempt (monotonic)."""
+        self.patient = False
+        self.loosened: int | None = None
+        """The number of its last `Loosen`. None in an entry that was handed over: it loosens nothing any more."""
+
+    def may_wound(self, holder: LockEntry) -> bool:
+        """Whether a holder in its way has to go (K3, C3)."""
+        younger = holder.state is EntryState.ACTIVE and self.age < holder.age
+        return younger and not (self.patient and holder.patient)
 
     def __repr__(self) -> str:
         return f"<{self.attempt.hex()[-6:]} {self.state.name}>"
@@ -209,6 +220,7 @@ class LockTable:
             return None
         if entry is None:
             entry = self.entries[txn.attempt] = LockEntry(txn, self._new_token())
+            entry.loosened = 0
         return entry
 
     def find(self, attempt: bytes, token: bytes) -> LockEntry | None:
@@ -256,7 +268,7 @@ class LockTable:
         return False
 
     def _waits_conflict(self, a: Waiter, b: Waiter) -> bool:
-        return a.wanted.conflicts(b.wanted)
+        return not (a.entry.patient and b.entry.patient) and a.wanted.conflicts(b.wanted)
 
     def _settle_conflicts(self, request: Waiter) -> bool:
         """Wound every younger ACTIVE holder in the way (K3); whether any other holder remains."""
@@ -265,7 +277,7 @@ class LockTable:
         for holder, key in self._holders(request):
             if holder is entry or self.entries.get(holder.attempt) is not holder:
                 continue  # itself, or found twice (a span and a point) and wounded by the first
-            if holder.state is EntryState.ACTIVE and entry.age < holder.age:
+            if entry.may_wound(holder):
                 self.wound(holder, entry, key)
             else:
                 blocked = True
@@ -399,6 +411,17 @@ class LockTable:
                 holders.pop(entry, None)
         self.pump()
 
+    def loosen(self, entry: LockEntry, number: int, shared: list[bytes], freed: list[bytes]) -> None:
+        """Of an entry's exclusive points, keep some SHARED and free others; grants who can go on."""
+        if entry.state is not EntryState.ACTIVE or entry.loosened is None or number <= entry.loosened:
+            return
+        entry.loosened = number
+        points = entry.points
+        gone = {key: points.pop(key) for key in (*shared, *freed) if points.get(key) == EXCLUSIVE}
+        self._free(entry, gone)
+        self._grant(entry, [(key, None, SHARED) for key in shared if key in gone])
+        self.pump()
+
     def _free(self, entry: LockEntry, points: dict[bytes, int]) -> None:
         """The entry no longer holds these."""
         free: list[bytes] = []
@@ -435,13 +458,13 @@ class LockTable:
 
     def end_overdue(self, now_us: int) -> tuple[list[Waiter], int]:
         """Withdraw the waiters whose time is over; they, and when the next is due (0: none). An entry that holds
-        nothing and waits for nothing goes with its last waiter."""
+        nothing and waits for nothing goes with its last waiter, but for a patient one, which asks again."""
         over = [w for w in self._waiters if w.due_us and w.due_us <= now_us]
         if over:
             self._waiters = [w for w in self._waiters if not (w.due_us and w.due_us <= now_us)]
             for waiter in over:
                 entry = waiter.entry
-                if not (entry.points or entry.spans or self.waiters_of(entry)):
+                if not (entry.points or entry.spans or entry.patient or self.waiters_of(entry)):
                     if self.entries.get(entry.attempt) is entry:  # not if it went with another of its waiters
                         self._remove(entry)
             self.pump()
@@ -462,9 +485,18 @@ class LockTable:
         request = Waiter(entry, [(start, end, EXCLUSIVE)], None)
         return all(holder is entry for holder, _ in self._holders(request))
 
-    def blocker(self, waiter: Waiter) -> LockEntry | None:
-        """Who holds what a waiter wants, for the words of its error."""
-        return next((holder for holder, _ in self._holders(waiter) if holder is not waiter.entry), None)
+    def has_older_writer(self, entry: LockEntry, start: bytes, end: bytes) -> bool:
+        """Whether an older transaction that has not begun to commit holds something in [start, end) EXCLUSIVE."""
+        holders = self._holders(Waiter(entry, [(start, end, SHARED)], None))
+        return any(holder.state is EntryState.ACTIVE and holder.age < entry.age for holder, _ in holders)
+
+    def blockers(self, waiter: Waiter) -> list[LockEntry]:
+        """Whom a waiter waits for: who holds what it wants, then who is before it in the queue."""
+        found = [holder for holder, _ in self._holders(waiter)]
+        found += [
+            w.entry for w in self._waiters if w.order < waiter.order and self._waits_conflict(w, waiter)
+        ]
+        return [entry for entry in dict.fromkeys(found) if entry is not waiter.entry]
 
     def pump(self) -> None:
         """Grant waiters in order of age, wounding anew (K3: wounding is re-evaluated at every grant)."""
@@ -566,7 +598,7 @@ class LockTable:
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved]
             twin = LockEntry(entry.txn, entry.token)
             twin.state, twin.bound, twin.heard_us = entry.state, entry.bound, entry.heard_us
-            twin.decided = entry.decided
+            twin.decided, twin.patient = entry.decided, entry.patient
             left_items: list[Item] = [(k, None, m) for k, m in entry.points.items() if k < cut]
             twin.points = {k: m for k, m in entry.points.items() if k >= cut}
             for s, e, m in entry.spans:
@@ -610,9 +642,7 @@ class LockTable:
 
     @staticmethod
     def _blocks(holder: LockEntry, waiter: Waiter) -> bool:
-        if holder is waiter.entry:
-            return False
-        return holder.state is not EntryState.ACTIVE or holder.age <= waiter.order
+        return holder is not waiter.entry and not waiter.entry.may_wound(holder)
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""

@@ -112,6 +112,7 @@ CANARIES: Final = tuple(
         ("sequence-unlocked", "a block of a sequence's numbers is taken without locking the sequence"),
         ("staged", "readers do not wait for a committed transaction's parts", (), LOCKING),
         ("phantom", "scans lock the rows they find, not the span", (), LOCKING),
+        ("passed", "a search that passed a writer does not look again at its commit", (), ("g2",)),
         ("P1", "the log reports flushes as synced that are not", POWER),
         ("P2", "what a dropped log segment held is not written again", POWER),
         ("P3", "logs are truncated before the engine is durable", POWER),

@@ -95,6 +95,16 @@ class Txn(ReadView, Protocol):
 
     lock_wait_us: int
     """A request for locks waits this long, then fails with `LockTimeoutError` (55P03); 0: no bound."""
+    patient: bool
+    """READ COMMITTED: it waits for others of its kind and wounds none of them. Not set after a request."""
+    asking: int
+    """The number of its request for locks that is not answered yet; 0: none."""
+    newest_locked: Timestamp
+    """The newest version that `get` and `claim` have found."""
+
+    @property
+    def attempt(self) -> bytes:
+        """What lock tables know it by."""
 
     @property
     def sealed(self) -> bool:
@@ -118,8 +128,8 @@ class Txn(ReadView, Protocol):
     def delete(self, key: bytes) -> None:
         """Buffer a deletion."""
 
-    def glance(self) -> Snapshot:
-        """A view of the present that locks nothing."""
+    def glance(self, *, at_once: bool = False) -> Snapshot:
+        """A view of the present that locks nothing: as of its first read, or `at_once`, which the commit follows."""
 
     def follow(self, seen: Timestamp) -> None:
         """Commit above this time: something was decided by what a glance saw then."""
@@ -144,6 +154,13 @@ class Txn(ReadView, Protocol):
     def rollback_to(self, savepoint: int) -> None:
         """Undo buffered writes after the mark; locks are kept (rule K2). `RetryError` if the attempt is known to have
         lost one (rule K7)."""
+
+    def lock_mark(self) -> tuple[int, int]:
+        """A mark among its locks."""
+
+    async def loosen(self, mark: tuple[int, int]) -> None:
+        """After `rollback_to`: keys locked EXCLUSIVE since the mark stay SHARED, as they were read (K7). A patient
+        transaction frees them."""
 
     def commit_within(self, validity: Validity) -> None:
         """Require that the commit timestamp lies within these bounds (rule D1). They are looked at when it is final: a

@@ -117,7 +117,7 @@ class Commit:
     async def _one_phase(self) -> api.Outcome | None:
         """All locks, read and write, in one range (M2). None: they are not, or no longer, or too many."""
         txn = self._txn
-        if len(txn.spans) > CHECKED_LOCKS_MAX:
+        if len(txn.spans) > CHECKED_LOCKS_MAX or txn.passed:
             return None
         descriptor = await self._sender.route(self._anchor, self._deadline_us)
         if not self._all_inside(descriptor) or len(next(self._parts(self._keys))) < len(self._keys):
@@ -360,6 +360,8 @@ class Commit:
                 if not valid
                 for start, end in spans
             ]
+        if self._txn.passed:
+            await self._txn.validate_passed(at)
 
     # -- afterwards ----------------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ import asyncio
 import sys
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Sequence
+from itertools import islice
 from typing import Any, Final
 
 from txndb.errors import AnswerTooLargeError, LimitError, LockTimeoutError, RetryError, UnavailableError
@@ -31,6 +32,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY
 from txndb.storage.mvcc import Digester
+from txndb.txn import passing
 from txndb.txn.api import Claim, KeyValue, Lock, Validity
 from txndb.txn.commit import Commit
 from txndb.txn.gateway import Gateway, must_be_bounded
@@ -40,6 +42,9 @@ from txndb.txn.routing import Sender
 
 ENDING_S: Final = 0.2
 """A transaction that looks for free rows waits so long at most for the locks of those that have ended."""
+TOGETHER_US: Final = 20_000
+"""A patient transaction waits so long for several keys to be free at once. Then it takes them in halves: others do not
+queue behind it, so that moment may never come."""
 FOREVER = Timestamp((1 << 63) - 1)
 BACKGROUND_TIMEOUT_US = 600_000_000
 DIGESTS_VERSION = 2
@@ -220,6 +225,14 @@ class Transaction(Reads):
         self.finishing: asyncio.Task[Any] | None = None
         self.lock_wait_us = gateway.limits.lock_wait_us
         """How long a request waits for its locks; 0: no bound."""
+        self.patient = False
+        self.asking = 0
+        self.newest_locked = Timestamp(0)
+        self.passed: list[passing.PassedPage] = []
+        self._is_replay = age is not None
+        self._requests = 0
+        self._shared: dict[bytes, None] = {}
+        """The keys that a patient transaction has locked SHARED: a savepoint frees none of them."""
         gateway.register(self)
 
     # -- what a session sees -------------------------------------------------------------------------------
@@ -285,6 +298,44 @@ class Transaction(Reads):
             else:
                 del self.writes[key]
 
+    def lock_mark(self) -> tuple[int, int]:
+        """A mark among its locks."""
+        return len(self._exclusive), len(self.spans)
+
+    async def loosen(self, mark: tuple[int, int]) -> None:
+        """Keys locked EXCLUSIVE since the mark, and not written, stay SHARED; a patient transaction frees them."""
+        if self._gateway.version_in_use < 3:
+            return
+        later = islice(reversed(self._exclusive), max(0, len(self._exclusive) - mark[0]))
+        groups = await self.by_range([k for k in later if k not in self.writes], self._sender.deadline_us())
+        freed: set[bytes] = set()
+        try:
+            for descriptor, keys in groups:
+                for first in range(0, len(keys), GET_KEYS_MAX):
+                    freed.update(await self._loosen(descriptor, keys[first : first + GET_KEYS_MAX]))
+                    await asyncio.sleep(0)
+        except BaseException:
+            self.dead("a rollback to a savepoint was cut short")  # it might free what is locked anew
+            raise
+        if freed:
+            self.spans[mark[1] :] = [
+                s for s in self.spans[mark[1] :] if s[1] is not None or s[0] not in freed
+            ]
+
+    async def _loosen(self, descriptor: RangeDescriptor, keys: Sequence[bytes]) -> list[bytes]:
+        """Those of one range; the keys that are free now."""
+        shared: list[bytes] = []
+        freed: list[bytes] = []
+        for key in keys:
+            del self._exclusive[key]
+            (freed if self.patient and key not in self._shared else shared).append(key)
+        if freed:  # its entry may be left without a lock
+            self._unanswered[min(keys)] = None
+        self._requests += 1
+        request = api.Loosen(self.meta, self.token_for(descriptor), self._requests, shared, freed)
+        await self._sender.send(min(keys), request, self._sender.deadline_us())
+        return freed
+
     def commit_within(self, validity: Validity) -> None:
         """Require that c lies within a catalogue lease (D1), whose end moves while it is renewed (D3)."""
         self.not_before = max(self.not_before, validity.not_before)
@@ -340,9 +391,13 @@ class Transaction(Reads):
             if missing:
                 await self._lock_points(missing, Lock.EXCLUSIVE, None)
 
-    def glance(self) -> Glance:
+    def glance(self, *, at_once: bool = False) -> Glance:
         """A view of the present without locks."""
-        return Glance(self._gateway, self)
+        made = Glance(self._gateway, self)
+        if at_once:
+            self._must_live()
+            self.follow(made._fix())
+        return made
 
     def follow(self, seen: Timestamp) -> None:
         """Commit above a glance's time."""
@@ -368,7 +423,7 @@ class Transaction(Reads):
         mode, wait_us = (
             (FREE_ONLY, self.lock_wait_us) if self._gateway.version_in_use >= 3 else (EXCLUSIVE, 1)
         )
-        request = api.Get(self.meta, self.token_for(descriptor), keys, mode, True, wait_us)
+        request = api.Get(self.meta, self.token_for(descriptor), keys, mode, True, wait_us, self.patient)
         try:
             response = await self._ask_for_locks(keys[0], request, deadline_us)
         except LockTimeoutError:  # of a member that knows no other way
@@ -385,7 +440,7 @@ class Transaction(Reads):
         if not held:  # the leaseholder has opened an entry for it all the same
             self._unanswered[keys[0]] = None
         self._exclusive.update(dict.fromkeys(held))
-        self.newest = max(self.newest, response.newest)
+        self._found(response.newest)
         if response.newest > since and len(held) > 1:
             for key in held:  # which of them?
                 await self._claim([key], since, claims)
@@ -411,21 +466,19 @@ class Transaction(Reads):
             groups = [(d, list(keys)) for d, keys in await self.by_range(todo, deadline_us)]
             todo = []
             for descriptor, part in groups:
+                briefly = self.patient and len(part) > 1
+                wait_us = TOGETHER_US if briefly else self.lock_wait_us
+                token = self.token_for(descriptor)
                 request = api.Get(
-                    self.meta,
-                    self.token_for(descriptor),
-                    part,
-                    int(lock),
-                    values is not None,
-                    self.lock_wait_us,
+                    self.meta, token, part, int(lock), values is not None, wait_us, self.patient
                 )
                 try:
                     response = await self._ask_for_locks(part[0], request, deadline_us)
-                except AnswerTooLargeError:
-                    if len(part) == 1:
+                except (AnswerTooLargeError, LockTimeoutError) as error:
+                    if len(part) == 1 or not (briefly or isinstance(error, AnswerTooLargeError)):
                         raise
                     for half in (part[: len(part) // 2], part[len(part) // 2 :]):
-                        await self._lock_page(half, lock, values, deadline_us)
+                        await self._lock_page(half, lock, values, self._sender.deadline_us())
                     continue
                 if isinstance(response, api.Moved):
                     todo += part
@@ -437,10 +490,17 @@ class Transaction(Reads):
                 self._remember(descriptor, response.token, [(key, None) for key in held])
                 if lock is Lock.EXCLUSIVE:
                     self._exclusive.update(dict.fromkeys(part))
-                if response.newest > self.newest:
-                    self.newest = response.newest
+                elif self.patient:
+                    self._shared.update(dict.fromkeys(part))
                 if values is not None:
+                    self._found(response.newest)
                     values.update(zip(part, response.values, strict=True))
+
+    def _found(self, version: Timestamp) -> None:
+        """The newest version among some points that were locked."""
+        if version > self.newest_locked:
+            self.newest_locked = version
+            self.follow(version)
 
     async def own(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in a span with `ingest`. Members of version 2 want all of it locked."""
@@ -491,11 +551,14 @@ class Transaction(Reads):
         self, key: bytes, request: api.Get | api.Scan | api.LockSpan, deadline_us: int
     ) -> api.Response:
         """Send a request for locks; whoever gives it up leaves it in the leaseholder's queue, or with its locks."""
+        self.asking = self._requests = self._requests + 1
         try:
             return await self._sender.send(key, request, deadline_us)
         except (asyncio.CancelledError, UnavailableError, AnswerTooLargeError):
             self._unanswered[key] = None
             raise
+        finally:
+            self.asking = 0
 
     async def scan(
         self,
@@ -518,9 +581,8 @@ class Transaction(Reads):
             overlay = self.buffered(low, high)
             page_limit = left + len(overlay) if left else 0
             token = self.token_for(descriptor)
-            request = api.Scan(
-                self.meta, token, low, high, mode, page_limit, reverse, program, self.lock_wait_us
-            )
+            waits = self.lock_wait_us, self.patient, mode == 2 and bool(program) and self._may_pass()
+            request = api.Scan(self.meta, token, low, high, mode, page_limit, reverse, program, *waits)
             response = await self._ask_for_locks(low, request, deadline_us)
             if isinstance(response, api.Moved):
                 continue
@@ -529,7 +591,10 @@ class Transaction(Reads):
             covered = (response.resume or low, high) if reverse else (low, response.resume or high)
             if mode == 2:  # of the same entry as the span, and lost only with it (K1)
                 self._exclusive.update(dict.fromkeys([key for key, _ in response.rows]))
-            self._remember(descriptor, response.token, [covered])
+            if response.passed:
+                self._pass(descriptor, response, covered, program)
+            else:
+                self._remember(descriptor, response.token, [covered])
             if response.newest > self.newest:
                 self.newest = response.newest
             start, end = advance(start, end, low, high, response.resume, reverse)
@@ -545,6 +610,25 @@ class Transaction(Reads):
                 return
             if start < end:
                 await asyncio.sleep(0)
+
+    def _may_pass(self) -> bool:
+        if self._is_replay or self.patient or self._gateway.version_in_use < 3:
+            return False
+        return len(self.passed) < passing.PAGES_MAX
+
+    def _pass(self, descriptor: RangeDescriptor, page: api.Rows, covered: KeyValue, program: bytes) -> None:
+        """Only the rows of this page are locked."""
+        self.passed.append(passing.PassedPage(*covered, program, frozenset(key for key, _ in page.rows)))
+        if page.rows:
+            self._remember(descriptor, page.token, [(key, None) for key, _ in page.rows])
+        else:  # the leaseholder has opened an entry for it all the same
+            self._unanswered[covered[0]] = None
+
+    async def validate_passed(self, at: Timestamp) -> None:
+        """Raise `RetryError` if a page that was passed has another row to choose at this time."""
+        for page in self.passed:
+            if not await passing.is_unchanged(self._sender, self.attempt, page, at):
+                raise self.dead("another transaction wrote a row that it would have chosen", page.start)
 
     def may_digest(self, start: bytes, end: bytes) -> bool:
         """Own writes are laid over rows, and there are none."""
@@ -656,6 +740,8 @@ class Transaction(Reads):
             for _, token, spans in groups:
                 if not await self.validate(token, spans, Timestamp(0), deadline_us):
                     todo += [(start, end, token) for start, end in spans]
+        if self.passed:
+            await self.validate_passed(self.glance()._fix())
 
     async def validate(self, token: Token, spans: list[api.Span], at: Timestamp, deadline_us: int) -> bool:
         """Have one range check, page by page, that it holds these locks yet, and that nobody writes there up to `at`
@@ -713,7 +799,7 @@ class Transaction(Reads):
     async def commit(self) -> Timestamp:
         """Commit; c, or 0 if nothing was written. Errors as `txndb.txn.api.Txn.commit`."""
         self._must_live()
-        if not self.spans and not self.writes:
+        if not (self.spans or self.writes or self.passed):
             if (
                 self._gateway.clock.latest() > self.not_after
             ):  # what it bound may have been changed since (D1)

@@ -13,6 +13,7 @@ from txndb.limits import NodeLimits
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import ProgramCompiler
+from txndb.txn.passing import PassedPage
 from txndb.txn.routing import Sender
 
 
@@ -28,6 +29,8 @@ class Attempt(Protocol):
     """The newest version read or overwritten (T5)."""
     not_before: Timestamp
     over: bool
+    passed: list[PassedPage]
+    """What it has read without a lock on the span."""
     sealed: bool
     """Whether what decides was sent."""
     finishing: asyncio.Task[Any] | None
@@ -62,6 +65,9 @@ class Attempt(Protocol):
 
     async def validate(self, token: Token, spans: list[api.Span], at: Timestamp, deadline_us: int) -> bool:
         """Have one range check these locks (M4); False: some are elsewhere by now. Raises if one was lost."""
+
+    async def validate_passed(self, at: Timestamp) -> None:
+        """Raise `RetryError` if a page that was passed has another row to choose at this time."""
 
     async def by_range(
         self, keys: Sequence[bytes], deadline_us: int

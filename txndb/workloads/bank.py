@@ -2,7 +2,8 @@
 
 Drawn per seed: how many accounts and ranges, how hot the accounts are. Drawn per operation: whether a transfer locks
 when it reads (FOR UPDATE), reads and writes back, or computes in UPDATE … RETURNING; whether all accounts are read by
-one statement, in a read-only block, or in a read-write transaction.
+one statement, in a read-only block, or in a read-write transaction. In turns a transfer searches without an index, or
+first undoes a change; in a third of the seeds those that lock what they read run under READ COMMITTED.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from txndb.checkers.history import History
 from txndb.workloads.api import SqlClient, wander
 
 Row = tuple[int, int, int]
+_READ_COMMITTED = "BEGIN ISOLATION LEVEL READ COMMITTED"
+_TURNS = 8
 
 
 class Bank:
@@ -27,6 +30,8 @@ class Bank:
         self.ranges = rng.choice((1, 2, 3, 4))
         self.money = rng.choice((5, 100, 1000))
         self.hot = rng.random() < 0.3
+        self.weak = self.money == 100
+        self._transfers = 0
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single(
@@ -88,19 +93,23 @@ class Bank:
         target = (source + 1 + rng.randrange(limit - 1)) % limit
         amount = 1 + rng.randrange(self.money)
         style = rng.randrange(3)
+        self._transfers += 1
+        turn = self._transfers % _TURNS
+        key = "id + 0" if turn in (1, 2) else "id"  # which no index finds
+        begin = _READ_COMMITTED if self.weak and style < 2 and turn != 1 else "BEGIN"
 
         async def update(account: int, change: int) -> Row | None:
             """Change one balance in the style drawn; None if it would go below zero."""
             if style == 0:
                 result = await client.statement(
                     "UPDATE accounts SET balance = balance + $2, version = version + 1 "
-                    "WHERE id = $1 AND balance + $2 >= 0 RETURNING id, balance, version",
+                    f"WHERE {key} = $1 AND balance + $2 >= 0 RETURNING id, balance, version",
                     (account, change),
                 )
                 return result.rows[0] if result.rows else None
             lock = " FOR UPDATE" if style == 1 else ""
             read = await client.statement(
-                f"SELECT balance, version FROM accounts WHERE id = $1{lock}", (account,)
+                f"SELECT balance, version FROM accounts WHERE {key} = $1{lock}", (account,)
             )
             balance, version = read.rows[0][0] + change, read.rows[0][1] + 1
             if balance < 0:
@@ -111,6 +120,10 @@ class Bank:
             return account, balance, version
 
         async def both() -> Any:
+            if turn == 3:
+                await client.statement("SAVEPOINT s")
+                await update(target, amount)
+                await client.statement("ROLLBACK TO s")
             taken = await update(source, -amount)
             if taken is None:
                 return None
@@ -118,4 +131,6 @@ class Bank:
             assert given is not None
             return taken, given
 
-        await client.operation("transfer", None, (source, target, amount), lambda: client.transaction(both))
+        await client.operation(
+            "transfer", None, (source, target, amount), lambda: client.transaction(both, begin)
+        )

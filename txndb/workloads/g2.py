@@ -84,10 +84,13 @@ class G2:
         number = self._ids
         value = [key, [number, None] if half == 0 else [None, number]]
         order = client.rng.sample(_TABLES, 2)
+        lock = (
+            " FOR UPDATE" if key % 2 else ""
+        )  # such a search passes older writers, and looks again at its commit
 
         async def insert_if_none() -> bool:
             for table in order:
-                sql = f"SELECT id FROM {table} WHERE k = $1 AND value % 3 = 0"
+                sql = f"SELECT id FROM {table} WHERE k = $1 AND value % 3 = 0{lock}"
                 if (await client.statement(sql, (key,))).rows:
                     return False
             sql = f"INSERT INTO {_TABLES[half]} (k, id, value) VALUES ($1, $2, 30)"

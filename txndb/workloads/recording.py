@@ -109,7 +109,7 @@ class RecordingClient(ABC):
 
     async def transaction(self, body: Callable[[], Awaitable[T]], begin: str = "BEGIN") -> T:
         """Run `body` between BEGIN and COMMIT, replaying it on the same connection when it loses (40001)."""
-        if self._locking and begin == "BEGIN READ ONLY":
+        if self._locking and begin.endswith(("READ ONLY", "READ COMMITTED")):
             begin = "BEGIN"
         for attempt in range(_ATTEMPTS_MAX):
             connection = await self._connected()

@@ -109,6 +109,7 @@ class PgConnection:
         self._reported: dict[str, str] = {}
         self._startup_timer: asyncio.TimerHandle | None = None
         self._peer: Any = None
+        self._terminated = False
         self.process_id = 0
         self.secret = 0
 
@@ -161,11 +162,16 @@ class PgConnection:
         self._leaving = True
         self.stream.wake()
 
+    def _leave_now(self) -> None:
+        """pg_terminate_backend: inside a transaction too."""
+        self._terminated = True
+        self.leave_when_idle()
+
     def before_wait(self) -> None:
         """A client that is owed nothing, outside a transaction, is told what has come for it, and, if the node drains,
         that the conversation ends here."""
         session = self._session
-        if self._owing or (session is not None and session.status != "I"):
+        if (self._owing or (session is not None and session.status != "I")) and not self._terminated:
             return
         if session is not None and session.inbox.waiting and not self.stream.writing_paused:
             self._notifications()
@@ -259,6 +265,7 @@ class PgConnection:
         self._session = await made if inspect.isawaitable(made) else made
         self._session.process_id = self.process_id
         self._session.inbox.on_arrival = self.stream.wake
+        self._session.attach(self._peer[:2] if isinstance(self._peer, tuple) else None, self._leave_now)
         self._session.give_long_answers()
         self.stream.trust()
         self._reported = dict(self._session.parameters)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -68,5 +69,6 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K2": [Variant(Transaction, "lock", _lock_shared)],
     "K7": [Variant(Transaction, "rollback_to", _forgive)],
     "M7": [Variant(recovery, "recover", _drop_prepared)],
+    "passed": [Variant(Transaction, "validate_passed", lambda self, at: asyncio.sleep(0))],
     "snapshot-moment": [Variant(SnapshotReads, "_fix", _fix_anew)],
 }

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 import msgspec
 
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.survey import IndexProgress, Survey
 
 
 class SessionParameters(Protocol):
@@ -50,6 +51,12 @@ class SessionInfo(msgspec.Struct):
     """Its prepared statements: name, text, time, types of the parameters, whether PREPARE made it."""
     running: Any = None
     """The transaction of the statement that runs."""
+    sessions: Any = None
+    """All sessions (`session.others`)."""
+    survey: Survey = msgspec.field(default_factory=Survey)
+    """What they did when it last asked."""
+    progress: IndexProgress | None = None
+    """Of its CREATE INDEX CONCURRENTLY."""
 
 
 class VirtualColumn(msgspec.Struct, frozen=True):
@@ -73,6 +80,8 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     columns: tuple[VirtualColumn, ...]
     rows: Rows
     oid: int = 0
+    of_cluster: bool = False
+    """Its rows are made of `SessionInfo.survey`, for which all nodes are asked."""
 
 
 class CatalogContext(msgspec.Struct, eq=False):
@@ -101,6 +110,8 @@ class CatalogFunction(msgspec.Struct, frozen=True, eq=False):
     strict: bool = True
     columns: tuple[VirtualColumn, ...] = ()
     with_env: bool = False
+    volatile: bool = False
+    """Each call counts, and may have to wait."""
 
 
 class NameSource(Protocol):

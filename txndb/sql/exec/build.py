@@ -16,6 +16,7 @@ from txndb.sql.exec.codegen import (
     row_condition,
     row_tuple,
 )
+from txndb.sql.exec.committed import Chosen
 from txndb.sql.exec.digests import Groups, can_digest
 from txndb.sql.exec.digests import Rows as AllRows
 from txndb.sql.exec.operators import base as ops
@@ -48,6 +49,8 @@ class Builder:
         self.param_count = param_count
         self.unfinished: list[LongRows] = []
         """What is compiled in turns, or when it first runs."""
+        self._locking = 0
+        """How many of the scans built so far lock their rows."""
 
     def gen(self, node: ph.Physical | None = None) -> Codegen:
         """A code generator over an operator's rows."""
@@ -59,12 +62,25 @@ class Builder:
         """The operator of a physical node."""
         return _BUILDERS[type(node)](self, node)
 
+    def root(self, node: ph.Physical, target: TableCodec | None = None) -> ops.Operator:
+        """The operator of all that a statement reads. `target`: each row begins with one to be changed there."""
+        before = self._locking
+        built = self.build(node)
+        if self._locking == before:
+            return built
+        alone = self._locking == before + 1
+        return Chosen(built, target.primary.unique_keys if target is not None and alone else None)
+
     # --- leaves
+
+    def _lock(self, node: ph.IndexScan) -> Lock:
+        self._locking += bool(node.lock)
+        return Lock(node.lock)
 
     def _scan(self, node: ph.IndexScan) -> ops.Operator:
         table = table_codec(self.catalog, node.table)
         index = table.index_codec(node.index.id)
-        lock = Lock(max(Lock.SHARED, node.lock))
+        lock = self._lock(node)
         bounds = self.bounds(table, node, self.gen())
         if node.point and index.primary:
             keep = batch_filter(self.gen(node), node.filters) if node.filters else None
@@ -110,7 +126,7 @@ class Builder:
         return BoundsCode(index, b, values, list_values, range_values)
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
-        return VirtualScan(node.table.rows, node.asked, by_oid=node.by_oid)
+        return VirtualScan(node.table, node.asked, by_oid=node.by_oid)
 
     def _function(self, node: ph.FunctionRows) -> ops.Operator:
         args = row_tuple(self.gen(), node.args)
@@ -323,7 +339,7 @@ class Builder:
             inner_width=inner.width,
             condition=self._condition(node, node.conditions),
             volatile=any(map(is_volatile, node.conditions)),
-            lock=Lock(max(Lock.SHARED, inner.lock)),
+            lock=self._lock(inner),
         )
 
 

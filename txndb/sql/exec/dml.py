@@ -53,7 +53,7 @@ class Insert:
 
     def __init__(self, builder: Builder, plan: InsertPlan) -> None:
         self.codec = table_codec(builder.catalog, plan.table)
-        self.source: Operator = builder.build(plan.source)
+        self.source: Operator = builder.root(plan.source)
         self.constraints = Constraints(
             self.codec, plan.layout, plan.checks, builder.param_count, plan.generated
         )
@@ -202,7 +202,7 @@ class Update:
 
     def __init__(self, builder: Builder, plan: UpdatePlan) -> None:
         self.codec = table_codec(builder.catalog, plan.table)
-        self.input: Operator = builder.build(plan.input)
+        self.input: Operator = builder.root(plan.input, self.codec)
         self.joined = plan.input.width > self.codec.width
         gen = Codegen(plan.input.layout, builder.param_count, plan.input.nonnull)
         given = dict(plan.assignments)
@@ -254,7 +254,7 @@ class Delete:
 
     def __init__(self, builder: Builder, plan: DeletePlan) -> None:
         self.codec = table_codec(builder.catalog, plan.table)
-        self.input: Operator = builder.build(plan.input)
+        self.input: Operator = builder.root(plan.input, self.codec)
         self.joined = plan.input.width > self.codec.width
         self.writer = RowWriter(self.codec)
         self.returning = _Returning(plan.returning, plan.input.layout, builder.param_count)

@@ -83,7 +83,7 @@ class Executable:
         root = plan.root
         self.operator: Operator | Insert | Update | Delete
         if isinstance(root, Physical):
-            self.operator = builder.build(_compact(root, plan))
+            self.operator = builder.root(_compact(root, plan))
         else:
             self.operator = _change(builder, root)
         self.changes = [(number, _change(builder, change)) for number, change in plan.changes]

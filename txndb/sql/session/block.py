@@ -27,6 +27,8 @@ from txndb.sql.session.notifications import Wishes
 from txndb.sql.session.services import SqlServices
 from txndb.txn.api import ReadView, Snapshot, Txn
 
+WEAK_LEVELS = ("read committed", "read uncommitted")
+"""The others are served as strict serializability."""
 TELLS_NOTHING = (RetryError, QueryCanceledError, UnavailableError)
 """Errors that say nothing of what was read: there is nothing to check before they are given."""
 
@@ -46,6 +48,7 @@ class SavepointMark:
         "deferred",
         "garbage",
         "local_settings",
+        "locks",
         "mark",
         "name",
         "settings",
@@ -63,6 +66,7 @@ class SavepointMark:
     ) -> None:
         self.name = name
         self.mark = mark
+        self.locks = block.txn.lock_mark() if block.txn is not None else (0, 0)
         self.catalog = block.catalog
         self.garbage = len(block.garbage)
         self.deferred = block.deferred.copy()
@@ -96,6 +100,7 @@ class Block:
         "must_be_newest",
         "own_ddl",
         "plans",
+        "reads_committed",
         "savepoints",
         "seen_s",
         "services",
@@ -123,6 +128,8 @@ class Block:
         self.explicit = explicit
         self.isolation = ""
         """The level that was asked for; "": nothing was."""
+        self.reads_committed = False
+        """Whether each statement has a snapshot of its own."""
         self.failed = False
         self.dead = False
         self.writes_refused = False
@@ -184,8 +191,7 @@ class Block:
         return self.catalog is not None
 
     def set_isolation(self, level: str) -> None:
-        """Note the level that was asked for, 25001 where PostgreSQL refuses another one. Each is served as the
-        strongest."""
+        """Take the level that was asked for, 25001 where PostgreSQL refuses another one."""
         if level == self.isolation:
             return
         if self.started:
@@ -193,6 +199,9 @@ class Block:
         if self.savepoints:
             raise sql_error("25001", "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
         self.isolation = level
+        if self.txn is not None:
+            self.reads_committed = level in WEAK_LEVELS and self.services.kv.version_in_use >= 3
+            self.txn.patient = self.reads_committed
 
     def set_read_only(self, read_only: bool) -> None:
         """READ ONLY or READ WRITE when something ran, or there are savepoints; 25001 for what PostgreSQL refuses."""
@@ -415,7 +424,7 @@ class Block:
         del self.savepoints[at:]
 
     def rollback_to(self, name: str) -> SavepointMark:
-        """ROLLBACK TO SAVEPOINT, which has the settings as they were. Locks are kept (rule K2)."""
+        """ROLLBACK TO SAVEPOINT, which has the settings as they were."""
         at = self._find(name)
         if self.dead:
             raise sql_error(

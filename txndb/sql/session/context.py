@@ -14,6 +14,7 @@ from txndb.sql import types
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
+from txndb.sql.exec.committed import StatementView
 from txndb.sql.exec.constants import constant_row
 from txndb.sql.exec.context import ExecContext, NeedNumbers, refilled
 from txndb.sql.exec.sequences import NeedCounter, NeedSetval, SequenceState, read_counter, set_sequence
@@ -56,6 +57,8 @@ class SessionContext:
         self.waits = Waits(settings)
         self.reads_only = False
         """Whether a transaction that says nothing of it may not write."""
+        self.isolation = ""
+        """Its level."""
         self._noting = self.functions.catalog
         self.take_settings()
 
@@ -78,6 +81,7 @@ class SessionContext:
         self.parameters["session_authorization"] = self.info.user
         self.waits = Waits(settings)
         self.reads_only = settings.get("default_transaction_read_only") == "on"
+        self.isolation = settings.get("default_transaction_isolation")
         self.env.zone = zone_by_name(settings.get("TimeZone"))
         self.env.float_digits = int(settings.get("extra_float_digits"))
         path = [p.strip().strip('"') for p in settings.get("search_path").split(",")]
@@ -114,7 +118,7 @@ class SessionContext:
         else:
             env.txn_time_us = now
         return ExecContext(
-            block.view,
+            StatementView(block.txn) if block.reads_committed and block.txn is not None else block.view,
             params,
             env,
             noting,

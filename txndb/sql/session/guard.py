@@ -40,12 +40,23 @@ class Guard:
         """How often its task had been cancelled before."""
         self._late: TxndbError | None = None
         """A cancel that found nothing running: a COPY, or a string of statements, may go on."""
+        self._end: SessionTimeoutError | None = None
+        self._wall_us = self._context.services.wall_us
+        self.began_us = self.ended_us = 0
+        """Of the last statement."""
+
+    @property
+    def runs(self) -> bool:
+        """Whether a statement does."""
+        return self._task is not None
 
     async def run(self, work: Awaitable[T], since_s: float = 0.0, *, goes_on: bool = False) -> T:
         """Run a statement so that `cancel` and the timeouts end it. `since_s`: when it began, by the loop's clock, if
         this is not its first part; `goes_on`: it is not the first of its string."""
         late, self._late = self._late, None
-        if late is not None and (since_s or goes_on):
+        if not (since_s or goes_on):
+            late, self.began_us = None, self._wall_us()
+        if (late := self._end or late) is not None:
             getattr(work, "close", lambda: None)()  # nobody will wait for it
             raise await self._transactions.failed(late)
         task = self._task = asyncio.current_task()
@@ -58,9 +69,9 @@ class Guard:
             bound = self.running_bound(since_s)
             if bound is not None:
                 loop = asyncio.get_running_loop()
-                timer = loop.call_later(max(bound[0], 0.0), self._interrupt, bound[1])
+                timer = loop.call_later(max(bound[0], 0.0), self.interrupt, bound[1])
                 if since_s and bound[0] <= 0:  # a part may be over before any timer has its turn
-                    self._interrupt(bound[1])
+                    self.interrupt(bound[1])
         try:
             return await work
         except asyncio.CancelledError:
@@ -75,6 +86,7 @@ class Guard:
             raise await self._transactions.failed(error) from None
         finally:
             self._task = None
+            self.ended_us = self._wall_us()
             if timer is not None:
                 timer.cancel()
 
@@ -106,9 +118,15 @@ class Guard:
         if self._task is None:
             self._late = error
         else:
-            self._interrupt(error)
+            self.interrupt(error)
 
-    def _interrupt(self, error: TxndbError) -> None:
+    def end(self, error: SessionTimeoutError) -> None:
+        """From another task: the running statement ends with this, and so does every later one."""
+        self._end = error
+        self.interrupt(error)
+
+    def interrupt(self, error: TxndbError) -> None:
+        """From another task: the running statement, if any, ends with this."""
         if self._task is not None and self._cancelled is None:
             self._cancelled = error
             self._pressed = False

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import msgspec
+
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.session.block import Block
@@ -35,9 +37,10 @@ def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: 
         at = as_of_timestamp(context.services, context.env, modes.as_of, params)
         read_only = True
     age, transactions.kept_age = transactions.kept_age, None
-    made = transactions.new_block(explicit=True, read_only=read_only, age=None if read_only else age, at=at)
-    made.isolation = modes.isolation or context.settings.get("default_transaction_isolation")
-    return made
+    age = None if read_only else age
+    return transactions.new_block(
+        explicit=True, read_only=read_only, age=age, at=at, isolation=modes.isolation
+    )
 
 
 async def _bind_past(block: Block) -> None:
@@ -50,19 +53,22 @@ async def set_modes(
     transactions: Transactions, block: Block, modes: ast.TransactionModes, params: Sequence[object]
 ) -> None:
     """Give the current transaction, `block`, other modes where PostgreSQL does."""
+    level = block.isolation
     if modes.isolation is not None:
         block.set_isolation(modes.isolation)
-    if modes.as_of is None and modes.read_only in (None, block.read_only):
+    other_view = block.read_only and block.isolation != level  # of one snapshot, or of many
+    if modes.as_of is None and modes.read_only in (None, block.read_only) and not other_view:
         return
     if block.started or block.savepoints:
         if modes.as_of is not None:
             raise sql_error("25001", "AS OF SYSTEM TIME must be set before any query")
         block.set_read_only(bool(modes.read_only))
         return
+    read_only = block.read_only if modes.read_only is None else modes.read_only
+    modes = msgspec.structs.replace(modes, isolation=block.isolation, read_only=read_only)
     made = _new_block(transactions, modes, params)
     made.explicit = block.explicit
     made.start_settings = block.start_settings
-    made.isolation = modes.isolation or block.isolation
     made.seen_s = block.seen_s
     transactions.current = made
     await block.rollback()
@@ -81,4 +87,4 @@ async def set_parameter(
     if name == "transaction_read_only":
         await set_modes(transactions, block, ast.TransactionModes(read_only=checked == "on"), ())
     elif name == "transaction_isolation":
-        block.set_isolation(checked)
+        await set_modes(transactions, block, ast.TransactionModes(isolation=checked), ())

@@ -22,6 +22,7 @@ from txndb.sql.session.notifications import (
     Notifications,
     notification_functions,
 )
+from txndb.sql.session.others import Sessions, session_functions
 from txndb.txn.api import KV
 
 PROCESSES_MAX: Final = (1 << 20) - 1
@@ -149,8 +150,10 @@ class SqlServices:
             *notification_functions(),
             *advisory_functions(),
             *sleep_functions(),
+            *session_functions(),
         ):
             self.virtual.register_function(function)
+        self.sessions = Sessions()
         self.notifications = Notifications(kv)
         self.admin: Admin = admin if admin is not None else NoAdmin()
         self.server_version = server_version

@@ -6,6 +6,7 @@
 | `PreparedStatements`, `OpenQueries` | what has a name: statements; portals and cursors |
 | `Transactions` | the transaction that statements run in, what begins and ends with it |
 | `Guard` | the running statement, for a cancel or a timeout to end it |
+| `Presence` | what other sessions see of it |
 | `Planner`, `QueryRunner` | nothing: they plan and run queries and data changes with the others |
 
 All other statements are utilities (`utilities`), which get the session itself.
@@ -16,7 +17,7 @@ Driven by one caller at a time (the wire server, the embedded driver, the simula
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from typing import Protocol
 
@@ -31,6 +32,7 @@ from txndb.sql.session.parameters import FunctionParameters
 from txndb.sql.session.planning.planner import Planner, must_fit, only
 from txndb.sql.session.planning.source import Source, make_source
 from txndb.sql.session.planning.turns import TURN_CHARS, parsed_in_turns
+from txndb.sql.session.presence import Presence
 from txndb.sql.session.queries.opened import OpenQueries
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatements
@@ -70,6 +72,9 @@ class Session:
         self.queries = OpenQueries()
         self.transactions = Transactions(context, self.queries)
         self.guard = Guard(self.transactions)
+        self.presence = Presence(self.transactions, self.guard)
+        self.services.sessions.here[self.presence] = None
+        context.info.sessions = self.services.sessions
         self.planner = Planner(context)
         self.runner = QueryRunner(self.planner, self.transactions, self.guard)
         self.env = context.env
@@ -119,6 +124,10 @@ class Session:
         """From another task: the running statement ends with 57014, unless its commit was already sent."""
         self.guard.cancel()
 
+    def attach(self, client: tuple[str, int] | None, on_end: Callable[[], None]) -> None:
+        """Where its client is, and what to call when another session ends it."""
+        self.presence.client, self.presence.on_end = client, on_end
+
     def give_long_answers(self) -> None:
         """The caller takes rows in pieces: a query's `Result` may have a `rest`, which it reads to its end, or closes,
         before it asks for anything else."""
@@ -131,6 +140,7 @@ class Session:
     async def close(self) -> None:
         """The connection ended."""
         self.inbox.close()
+        self.services.sessions.here.pop(self.presence, None)
         try:
             await self.transactions.end()
         finally:
@@ -141,6 +151,7 @@ class Session:
 
     async def execute(self, sql: str, params: Sequence[object] = ()) -> Result:
         """One statement with parameters in internal representation; a transaction of its own outside a block."""
+        self.presence.query = sql
         return await self.guard.run(self._run(make_source(self.services, sql, lift=not params), params))
 
     async def _run(self, source: Source, params: Sequence[object]) -> Result:
@@ -204,6 +215,7 @@ class Session:
         without a Sync left open ends with it, as in PostgreSQL: nobody would know of it any more. Whoever leaves it
         before its end closes it, which rolls back."""
         transactions = self.transactions
+        self.presence.query = sql
         try:
             source = make_source(self.services, sql, lift=True)
             if len(sql) > TURN_CHARS and source.node is None:
@@ -351,6 +363,7 @@ class Session:
         found = self.queries.portals.get(portal)
         if found is None:
             raise sql_error("34000", f'portal "{portal}" does not exist')
+        self.presence.query = found.prepared.source.text
         return await self.guard.run(self._run_portal(found, max_rows, final))
 
     async def _run_portal(self, portal: Portal, max_rows: int, final: bool) -> Result:

@@ -21,7 +21,7 @@ from txndb.errors import InternalError, RetryError, TxndbError
 from txndb.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.exec.aftermath import settle_deferred
-from txndb.sql.session.block import Block
+from txndb.sql.session.block import WEAK_LEVELS, Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.opened import OpenQueries
 from txndb.sql.session.waits import Patience
@@ -70,18 +70,24 @@ class Transactions:
         read_only: bool = False,
         age: Age | None = None,
         at: Timestamp | None = None,
+        isolation: str | None = None,
     ) -> Block:
         """A transaction under the session's settings; not `current` yet."""
         if self.context.locks.tenure is not None:
             self.context.locks.must_hold()
+        level = isolation or self.context.isolation
+        # Under READ COMMITTED one snapshot would not do, even for a block that only reads.
+        moves_on = explicit and read_only and at is None and level in WEAK_LEVELS
         block = Block(
             self.context.services,
             explicit=explicit,
-            read_only=read_only,
+            read_only=read_only and not moves_on,
             age=age,
             at=at,
             settings=self.context.settings.values if not read_only or explicit else None,
         )
+        block.writes_refused = moves_on
+        block.set_isolation(level)
         block.limit_waits(self.context.waits.lock_us)
         return block
 

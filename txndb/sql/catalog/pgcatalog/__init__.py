@@ -17,7 +17,9 @@ from __future__ import annotations
 from functools import cache
 from typing import Final
 
-from txndb.sql.catalog.pgcatalog import builtin, comments, infoschema, objects, views
+import msgspec
+
+from txndb.sql.catalog.pgcatalog import activity, builtin, comments, infoschema, objects, views
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, Function
 from txndb.sql.catalog.pgcatalog.functions import catalog_functions, function_functions
 from txndb.sql.catalog.pgcatalog.names import BuiltinNames
@@ -81,7 +83,7 @@ _SESSION_MAKERS: Final[dict[str, Maker]] = {
     "pg_settings": views.pg_settings,
     "pg_prepared_statements": views.pg_prepared_statements,
     "pg_extension": views.pg_extension,
-    "pg_stat_activity": views.pg_stat_activity,
+    **activity.MAKERS,
 }
 
 
@@ -109,7 +111,8 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
     for relation in relations:
         session_maker = _SESSION_MAKERS.get(relation.name)
         maker = session_maker or makers.get(relation.name)
-        tables.append(virtual_table(relation, relations, maker, per_session=session_maker is not None))
+        table = virtual_table(relation, relations, maker, per_session=session_maker is not None)
+        tables.append(msgspec.structs.replace(table, of_cluster=relation.name in activity.MAKERS))
     return tables, [*functions, *function_functions(builtins)], BuiltinNames(builtins)
 
 

@@ -1,4 +1,4 @@
-"""The views of pg_catalog: pg_tables, pg_indexes, pg_sequences, pg_settings, pg_stat_activity, …"""
+"""The views of pg_catalog: pg_tables, pg_indexes, pg_sequences, pg_settings, …"""
 
 from __future__ import annotations
 
@@ -182,22 +182,6 @@ def pg_extension(view: View) -> Iterator[Row]:
             "extrelocatable": True,
             "extversion": EXTENSIONS[name],
         }
-
-
-def pg_stat_activity(view: View) -> Iterator[Row]:
-    """This session; those of others are not seen from here."""
-    info = view.info
-    role = view.catalog.role(info.user)
-    yield {
-        "datid": info.database_id,
-        "datname": info.database,
-        "pid": info.backend_pid,
-        "usesysid": role.id if role is not None else None,
-        "usename": info.user,
-        "application_name": info.application_name,
-        "state": "active",
-        "backend_type": "client backend",
-    }
 
 
 def pg_timezone_names(view: View) -> Iterator[Row]:

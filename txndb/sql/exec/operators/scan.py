@@ -16,6 +16,7 @@ from typing import Any
 from txndb.encoding.keys import prefix_end
 from txndb.encoding.rows import narrow_decoder, pays_to_skip
 from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID
+from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.exec.codegen import Batch, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.operators.base import Operator, Rows, check_bound
@@ -247,7 +248,7 @@ class SpanScan(Operator):
 
     async def _entries(self, x: ExecContext, limit: int) -> AsyncIterator[list[bytes]]:
         """Values of the index's entries."""
-        lock = Lock.SHARED if self.lookup else self.lock
+        lock = Lock.NONE if self.lookup else self.lock
         if self.point:
             found = await x.view.get(self.bounds.keys((), x.params, x.env), lock)
             yield [v for v in found if v is not None]
@@ -283,10 +284,11 @@ async def digests(x: ExecContext, spans: Sequence[Span], program: bytes) -> Asyn
 class VirtualScan(Operator):
     """Rows of a virtual table."""
 
-    __slots__ = ("asked", "by_oid", "rows")
+    __slots__ = ("asked", "by_oid", "of_cluster", "rows")
 
-    def __init__(self, rows: Callable[[Any, Any], Any], asked: Bound | None, *, by_oid: bool) -> None:
-        self.rows = rows
+    def __init__(self, table: VirtualTable, asked: Bound | None, *, by_oid: bool) -> None:
+        self.rows = table.rows
+        self.of_cluster = table.of_cluster
         self.asked = asked
         self.by_oid = by_oid
 
@@ -299,6 +301,8 @@ class VirtualScan(Operator):
             value = self.asked.value
         if value is not None:
             x.catalog.note((value if self.by_oid else (info.database_id, PUBLIC_SCHEMA_ID, value),))
+        if self.of_cluster:
+            info.survey = await info.sessions.survey()
         # What else they are made of was noted for the plan.
         return [tuple(r) for r in self.rows(x.catalog.noting(None), info)]
 
@@ -384,7 +388,7 @@ class LookupJoin(Operator):
         distinct = list(dict.fromkeys(keys))
         if not distinct:
             return {}
-        lock = Lock.SHARED if self.lookup else self.lock
+        lock = Lock.NONE if self.lookup else self.lock
         decode = self.index.decode if not self.index.primary else self.table.decode
         values = await x.view.get(distinct, lock)
         rows = {k: decode(v) for k, v in zip(distinct, values, strict=True) if v is not None}
@@ -395,7 +399,7 @@ class LookupJoin(Operator):
 
     async def _scan(self, x: ExecContext, span: Span) -> Rows:
         decode = self.index.decode if not self.index.primary else self.table.decode
-        lock = Lock.SHARED if self.lookup else self.lock
+        lock = Lock.NONE if self.lookup else self.lock
         rows: Rows = []
         async for batch in x.view.scan(span[0], span[1], lock=lock):
             rows += [decode(v) for _, v in batch]

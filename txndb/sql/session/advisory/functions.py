@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -47,7 +48,7 @@ def _free_all(context: CatalogContext) -> Any:
 
 def _sleep(context: CatalogContext, seconds: float) -> Any:
     """pg_sleep: waits as for a lock, so that a cancel or a timeout ends it."""
-    context.info.locks.ask(Call("sleep", pause_s=max(seconds, 0.0)))
+    context.info.locks.ask(Call("work", work=lambda: asyncio.sleep(max(seconds, 0.0))))
     return ""
 
 
@@ -58,18 +59,18 @@ def _sleep_for(context: CatalogContext, span: Interval) -> Any:
 def sleep_functions() -> list[CatalogFunction]:
     """pg_sleep, pg_sleep_for."""
     return [
-        CatalogFunction("pg_sleep", (_FLOAT8,), _VOID, _sleep),
-        CatalogFunction("pg_sleep_for", (1186,), _VOID, _sleep_for),
+        CatalogFunction("pg_sleep", (_FLOAT8,), _VOID, _sleep, volatile=True),
+        CatalogFunction("pg_sleep_for", (1186,), _VOID, _sleep_for, volatile=True),
     ]
 
 
 def advisory_functions() -> list[CatalogFunction]:
     """All of them, each for one number of 8 bytes and for two of 4."""
-    made = [CatalogFunction("pg_advisory_unlock_all", (), _VOID, _free_all)]
+    made = [CatalogFunction("pg_advisory_unlock_all", (), _VOID, _free_all, volatile=True)]
     for args in ((_INT8,), (_INT4, _INT4)):
         for shared in (False, True):
             suffix = "_shared" if shared else ""
             for name, act, of_transaction, result in _FUNCTIONS:
                 function = _taking(act, shared=shared, of_transaction=of_transaction)
-                made.append(CatalogFunction(name + suffix, args, result, function))
+                made.append(CatalogFunction(name + suffix, args, result, function, volatile=True))
     return made

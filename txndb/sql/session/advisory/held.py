@@ -26,7 +26,7 @@ LOOK_AGAIN_S: Final = 1.0
 HELD_MAX: Final = 10_000
 
 
-Act = Literal["take", "try", "free", "free all", "sleep"]
+Act = Literal["take", "try", "free", "free all", "work"]
 
 
 class Call(NamedTuple):
@@ -36,7 +36,8 @@ class Call(NamedTuple):
     name: bytes = b""
     shared: bool = False
     of_transaction: bool = False
-    pause_s: float = 0.0
+    work: Callable[[], Awaitable[Any]] | None = None
+    """Whatever else a function has to wait for."""
 
 
 class NeedLock(NeedNumbers):
@@ -97,6 +98,12 @@ class AdvisoryLocks:
         self._next = 0
         self._first = 0
         """Of the batch that is evaluated."""
+        self.wanted: tuple[bytes, bool] | None = None
+        """What it waits for."""
+
+    def held(self) -> list[tuple[bytes, bool]]:
+        """(name, shared) of each."""
+        return list(self._numbers)
 
     # --- what functions do
 
@@ -128,9 +135,8 @@ class AdvisoryLocks:
 
     async def serve(self, call: Call, lock_wait_us: int) -> None:
         """Do what a call asks for."""
-        if call.act == "sleep":
-            await asyncio.sleep(call.pause_s)
-            answer: Any = None
+        if call.work is not None:
+            answer = await call.work()
         elif call.act == "free all":
             answer = await self.free_all()
         elif call.act == "free":
@@ -185,6 +191,7 @@ class AdvisoryLocks:
         clock = asyncio.get_running_loop().time
         until_s = clock() + lock_wait_us / 1e6 if lock_wait_us else math.inf
         waiter, waited = Waiter(), False
+        self.wanted = call.name, call.shared
         notifications.begin(NO_DATABASE, call.name.hex(), waiter)
         try:
             while True:
@@ -206,6 +213,7 @@ class AdvisoryLocks:
                 if txn is not None:
                     await txn.check()
         finally:
+            self.wanted = None
             notifications.end(NO_DATABASE, call.name.hex(), waiter)
 
     # --- giving back

@@ -40,7 +40,9 @@ def _must_end(session: Session, what: str, chain: bool) -> None:
 
 def _chain(transactions: Transactions, ended: Block) -> None:
     """AND CHAIN: the next transaction begins at once, with the modes of the last."""
-    transactions.current = transactions.new_block(explicit=True, read_only=ended.read_only)
+    transactions.current = transactions.new_block(
+        explicit=True, read_only=ended.read_only, isolation=ended.isolation
+    )
 
 
 async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block: Block | None) -> Result:
@@ -110,6 +112,8 @@ async def rollback_to(
     settings.values, settings.replaced = dict(mark.settings), dict(mark.local_settings)
     session.transactions.settings_changed()
     await session.queries.drop_after(len(found.savepoints) - 1)
+    if found.txn is not None:
+        await found.txn.loosen(mark.locks)
     return Result("ROLLBACK")
 
 
@@ -121,7 +125,11 @@ async def set_transaction(
         if node.modes.read_only is not None:
             value = "on" if node.modes.read_only else "off"
             session.context.settings.set_for("default_transaction_read_only", value, local=False)
-            session.transactions.settings_changed()
+        if node.modes.isolation is not None:
+            session.context.settings.set_for(
+                "default_transaction_isolation", node.modes.isolation, local=False
+            )
+        session.transactions.settings_changed()
     elif block is None:
         session.notice("WARNING", "25P01", "SET TRANSACTION can only be used in transaction blocks")
     else:

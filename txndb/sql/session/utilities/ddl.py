@@ -39,6 +39,8 @@ async def run_ddl_statement(
 
 async def _ddl_in(session: Session, node: ast.Statement, source: Source, block: Block) -> Result:
     txn = block.write_txn(WORDS.get(type(node), "DDL"))
+    # It needs whole tables: behind patient writers, who do not queue, it would never have one.
+    txn.patient = False
     catalog = await block.noting_catalog()
     x = session.context.exec_context(block, catalog, ())
     context = DdlContext(

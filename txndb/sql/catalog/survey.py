@@ -1,0 +1,109 @@
+"""What the sessions of a cluster do, and who waits for whom. These structs travel between nodes.
+
+Each node tells of its own sessions and of the lock tables of the ranges that it leads; nodes do not answer at one
+moment. Times are microseconds since the Unix epoch.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+AdvisoryLock = tuple[bytes, bool]
+"""Its name, and whether it is shared."""
+
+
+class IndexProgress(msgspec.Struct):
+    """How far an index has been built."""
+
+    table_id: int
+    index_id: int
+    phase: str = ""
+    rows_total: int = 0
+    rows_done: int = 0
+
+
+class SessionState(msgspec.Struct, kw_only=True):
+    """One session."""
+
+    process_id: int
+    database_id: int
+    database: str
+    user: str
+    application: str
+    client: tuple[str, int] | None
+    state: str
+    query: str
+    opened_us: int
+    query_us: int
+    changed_us: int
+    advisory: list[AdvisoryLock]
+    wants: AdvisoryLock | None
+    progress: IndexProgress | None
+    transaction_us: int = 0
+    attempt: bytes = b""
+    age: int = 0
+    patient: bool = False
+    asking: int = 0
+    """The number of its request for locks that is not answered."""
+    defining: bool = False
+    """It commits DDL, and may wait for any older transaction (rule D2)."""
+
+
+class RowLocks(msgspec.Struct, frozen=True):
+    """An attempt has locks in a table, or waits for some behind `blockers`."""
+
+    attempt: bytes
+    table_id: int
+    exclusive: bool
+    blockers: tuple[bytes, ...] = ()
+
+
+class Survey(msgspec.Struct):
+    """Of one node, or of all that answered."""
+
+    sessions: list[SessionState] = []
+    locks: list[RowLocks] = []
+
+    def by_attempt(self) -> dict[bytes, SessionState]:
+        """The sessions that have a transaction."""
+        return {one.attempt: one for one in self.sessions if one.attempt}
+
+    def blocking(self) -> dict[int, list[int]]:
+        """By process id: those that it waits for."""
+        owners = self.by_attempt()
+        found: dict[int, list[int]] = {one.process_id: [] for one in self.sessions}
+        for lock in self.locks:
+            waiter = owners.get(lock.attempt)
+            if waiter is not None and waiter.asking:  # a request that was given up stays in its queue
+                found[waiter.process_id] += [owners[a].process_id for a in lock.blockers if a in owners]
+        for one in self.sessions:
+            if one.wants is not None:
+                name, shared = one.wants
+                against = {(name, False), (name, not shared)}
+                holders = [other for other in self.sessions if not against.isdisjoint(other.advisory)]
+                found[one.process_id] += [other.process_id for other in holders if other is not one]
+        return found
+
+    def deadlocked(self) -> list[int]:
+        """The process ids of those who must give way: in each circle of waits, the patient one that began last."""
+        waits, owners = self.blocking(), self.by_attempt()
+        for one in owners.values():
+            if one.defining:
+                waits[one.process_id] += [
+                    other.process_id for other in owners.values() if other.age < one.age
+                ]
+        victims = []
+        for _, one in sorted(owners.items(), reverse=True):
+            if one.patient and one.asking and _leads_back(one.process_id, waits):
+                victims.append(one.process_id)
+                waits[one.process_id] = []
+        return victims
+
+
+def _leads_back(first: int, waits: dict[int, list[int]]) -> bool:
+    todo, seen = list(waits[first]), set()
+    while todo:
+        if (one := todo.pop()) not in seen:
+            seen.add(one)
+            todo += waits[one]
+    return first in seen
