@@ -217,7 +217,7 @@ class FakeSession:
     def close_prepared(self, name: str) -> None:
         self._prepared.pop(name, None)
 
-    def cursor_columns(self, name: str) -> None:
+    def cursor(self, name: str) -> None:
         """No cursors here."""
         return
 

@@ -141,6 +141,9 @@ class Txn(ReadView, Protocol):
     async def lock(self, keys: Sequence[bytes]) -> None:
         """Lock keys EXCLUSIVE without reading them."""
 
+    async def lock_span(self, start: bytes, end: bytes) -> None:
+        """Lock [start, end) EXCLUSIVE without reading it; from cluster version 2 on."""
+
     async def own(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in [start, end) with `ingest`; False where some members cannot do that."""
 

@@ -504,8 +504,12 @@ class Transaction(Reads):
 
     async def own(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in a span with `ingest`. Members of version 2 want all of it locked."""
-        if self._gateway.version_in_use != 2:
-            return self._gateway.version_in_use > 2
+        if self._gateway.version_in_use == 2:
+            await self.lock_span(start, end)
+        return self._gateway.version_in_use >= 2
+
+    async def lock_span(self, start: bytes, end: bytes) -> None:
+        """Lock a span exclusively, range by range."""
         while start < end:
             self._must_live()
             deadline_us = self._sender.deadline_us()
@@ -519,7 +523,6 @@ class Transaction(Reads):
                 raise self.lost(response)
             self._remember(descriptor, response.token, [(start, high)])
             start = high
-        return True
 
     async def ingest(self, writes: Sequence[KeyValue], at: Timestamp | None = None) -> None:
         """Write at once what nobody else can see. It commits above that (T5)."""

@@ -126,9 +126,8 @@ def test_syntax_errors(sql: str, message: str, position: int) -> None:
         ("DROP ROLE r", "DROP ROLE is not supported yet", 1),
         ("REASSIGN OWNED BY a TO b", "REASSIGN is not supported yet", 1),
         ("LOAD $$ x $$", "LOAD is not supported yet", 1),
-        ("LOCK TABLE t", "LOCK is not supported yet", 1),
+        ("LOAD t", "LOAD is not supported yet", 1),
         ("CREATE TABLE t (a int) PARTITION BY RANGE (a)", "PARTITION is not supported yet", 24),
-        ("SELECT * FROM t TABLESAMPLE SYSTEM (1)", "TABLESAMPLE is not supported yet", 15),
         ("COPY t FROM '/etc/passwd'", "COPY with a file or a program on the server is not supported yet", 13),
     ],
 )

@@ -360,13 +360,14 @@ class PgConnection:
     def _portal_shape(self, name: str) -> Shape | None:
         assert self._session is not None
         found = self._portals.get(name)
+        cursor = self._session.cursor(name) if name else None
+        if cursor is not None and (found is None or found[0].prepared.columns is not cursor.columns):
+            self._portals.pop(name, None)  # one that CLOSE has ended
+            return self._server.shapes.shape(
+                f"CURSOR {name}", cursor.columns, (int(cursor.binary),), self._session
+            )
         if found is None:
-            declared = self._session.cursor_columns(
-                name
-            )  # a cursor of DECLARE can be described, as a portal can
-            if declared is None:
-                raise sql_error("34000", f'portal "{name}" does not exist')
-            return self._server.shapes.shape(f"CURSOR {name}", declared, (), self._session)
+            raise sql_error("34000", f'portal "{name}" does not exist')
         statement, formats = found
         columns = statement.prepared.columns
         if columns is None:
@@ -396,7 +397,7 @@ class PgConnection:
         queue = self.stream.queue
         final = bool(queue) and type(queue[0]) is frontend.Sync
         result = await self._session.run_portal(message.portal, message.max_rows, final=final)
-        if shape is not None and result.rows:
+        if shape is not None and result.rows and message.portal in self._portals:
             self._must_be_as_described(message.portal, result)
         await self._send(result, shape)
 
@@ -490,7 +491,9 @@ class PgConnection:
                 columns = result.columns
                 shape = None
                 if columns is not None:
-                    shape = self._server.shapes.shape(message.sql, columns, (), session)
+                    shape = self._server.shapes.shape(
+                        message.sql, columns, (1,) if result.binary else (), session
+                    )
                     self._out.append(shape.description)
                 await self._send(result, shape)
                 answered = -1

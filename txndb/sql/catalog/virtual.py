@@ -49,6 +49,8 @@ class SessionInfo(msgspec.Struct):
     """Its advisory locks (`session.advisory`)."""
     prepared: Callable[[], Iterable[tuple[str, str, int, list[int], bool]]] | None = None
     """Its prepared statements: name, text, time, types of the parameters, whether PREPARE made it."""
+    cursors: Callable[[], Iterable[tuple[str, str, bool, bool, bool, int]]] = tuple
+    """Its cursors and portals, as pg_cursors shows them."""
     running: Any = None
     """The transaction of the statement that runs."""
     sessions: Any = None

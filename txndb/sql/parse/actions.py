@@ -30,6 +30,19 @@ class Actions(RoutineActions):
             merged |= mode
         return ast.TransactionModes(**merged, pos=pos)
 
+    def lock_tables(
+        self, pos: int, names: list[ast.Name], mode: str | None, nowait: Token | None
+    ) -> ast.LockTables:
+        return ast.LockTables(tuple(names), mode or "ACCESS EXCLUSIVE", nowait is not None, pos=pos)
+
+    def lock_mode(self, pos: int, *words: Token) -> str:
+        return " ".join(word.kind for word in words)
+
+    def sequence_name(self, pos: int, word: Token, name: ast.Name) -> dict[str, Any]:
+        if word.value != "name":
+            raise self.fail(word.start + 1)
+        return {"name": name, "pos": pos}
+
     def transaction_word(self, pos: int) -> None:
         return None
 

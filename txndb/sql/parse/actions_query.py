@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions_expr import ExprActions, unsupported
+from txndb.sql.parse.actions_expr import ExprActions
 from txndb.sql.parse.tokens import Token
 
 
@@ -34,6 +34,11 @@ class Source(NamedTuple):
     columns: list[ast.Name]
     query: ast.Query | None
     overriding: Any = None
+
+
+class Using(NamedTuple):
+    columns: tuple[str, ...]
+    alias: str | None
 
 
 class ConflictTarget(NamedTuple):
@@ -112,9 +117,35 @@ class QueryActions(ExprActions):
         return tables
 
     def common_table(
-        self, pos: int, name: Token, columns: list[str] | None, materialized: bool | None, query: Any
+        self,
+        pos: int,
+        name: Token,
+        columns: list[str] | None,
+        materialized: bool | None,
+        query: Any,
+        search: ast.Search | None,
+        cycle: ast.Cycle | None,
     ) -> ast.CommonTable:
-        return ast.CommonTable(name.value, tuple(columns or ()), query, materialized, pos=pos)
+        return ast.CommonTable(
+            name.value, tuple(columns or ()), query, materialized, False, search, cycle, pos=pos
+        )
+
+    def search_clause(self, pos: int, order: Token, by: list[str], column: str) -> ast.Search:
+        if order.value not in ("depth", "breadth"):
+            raise self.fail(order.start + 1)
+        return ast.Search(order.value == "depth", tuple(by), column, pos=pos)
+
+    def cycle_clause(
+        self,
+        pos: int,
+        by: list[str],
+        mark: str,
+        marked: ast.Expr | None,
+        unmarked: ast.Expr | None,
+        path: str,
+    ) -> ast.Cycle:
+        marked, unmarked = marked or ast.Literal("boolean", True), unmarked or ast.Literal("boolean", False)
+        return ast.Cycle(tuple(by), mark, marked, unmarked, path, pos=pos)
 
     def tail_order(self, pos: int, keys: list[ast.SortKey]) -> Tail:
         return Tail("ORDER", pos, tuple(keys))
@@ -253,6 +284,30 @@ class QueryActions(ExprActions):
     def table_relation(self, pos: int, name: ast.Name, alias: ast.Alias | None) -> ast.FromItem:
         return ast.TableRef(name, alias, pos=pos)
 
+    def table_sample(
+        self,
+        pos: int,
+        name: ast.Name,
+        alias: ast.Alias | None,
+        method: ast.Name,
+        args: Row,
+        seed: ast.Expr | None,
+    ) -> ast.FromItem:
+        return ast.SampledTable(ast.TableRef(name, alias, pos=pos), method, tuple(args), seed, pos=pos)
+
+    def rows_from(
+        self,
+        pos: int,
+        rows: Token,
+        from_: Token,
+        calls: list[Any],
+        ordinality: bool | None,
+        alias: ast.Alias | None,
+    ) -> ast.FromItem:
+        if rows.value != "rows":
+            raise self.fail(from_.start + 1)
+        return ast.FunctionRef(calls[0], alias, False, bool(ordinality), tuple(calls[1:]), pos=pos)
+
     def table_function(
         self, pos: int, call: Any, ordinality: bool | None = None, alias: ast.Alias | None = None
     ) -> Any:
@@ -301,18 +356,16 @@ class QueryActions(ExprActions):
     def table_join(self, pos: int, join: ast.Join, alias: ast.Alias | None) -> ast.FromItem:
         if alias is None:
             return join
-        return ast.Join(
-            join.kind, join.left, join.right, join.on, join.using, join.natural, alias, pos=join.pos
-        )
+        return msgspec.structs.replace(join, alias=alias)
 
     def join_cross(self, pos: int, left: ast.FromItem, right: ast.FromItem) -> ast.Join:
         return ast.Join("CROSS", left, right, pos=pos)
 
     def join_qualified(
-        self, pos: int, left: ast.FromItem, kind: Any, right: ast.FromItem, condition: ast.Expr | list[str]
+        self, pos: int, left: ast.FromItem, kind: Any, right: ast.FromItem, condition: ast.Expr | Using
     ) -> ast.Join:
-        if isinstance(condition, list):
-            return ast.Join(kind, left, right, using=tuple(condition), pos=pos)
+        if isinstance(condition, Using):
+            return ast.Join(kind, left, right, using=condition.columns, using_alias=condition.alias, pos=pos)
         return ast.Join(kind, left, right, condition, pos=pos)
 
     def join_natural(self, pos: int, left: ast.FromItem, kind: Any, right: ast.FromItem) -> ast.Join:
@@ -333,8 +386,8 @@ class QueryActions(ExprActions):
     def join_on(self, pos: int, condition: ast.Expr) -> ast.Expr:
         return condition
 
-    def join_using(self, pos: int, columns: list[str]) -> list[str]:
-        return columns
+    def join_using(self, pos: int, columns: list[str], alias: str | None) -> Using:
+        return Using(tuple(columns), alias)
 
     # --- INSERT, UPDATE, DELETE
 
@@ -498,8 +551,3 @@ class QueryActions(ExprActions):
             tuple(with_ or ()),
             pos=pos,
         )
-
-    # --- refusals
-
-    def unsupported_sample(self, pos: int, *_: object) -> NoReturn:
-        unsupported("TABLESAMPLE is", pos)

@@ -46,6 +46,7 @@ from txndb.sql.parse.querytree import (
     ColumnRef,
     ColumnType,
     CommonTable,
+    Cycle,
     Default,
     Delete,
     Exists,
@@ -83,7 +84,9 @@ from txndb.sql.parse.querytree import (
     Query,
     QueryBody,
     RowExpr,
+    SampledTable,
     ScalarSubquery,
+    Search,
     Select,
     SetOperation,
     Slice,
@@ -144,6 +147,7 @@ __all__ = [
     "CreateTable",
     "CreateTableAs",
     "CreateView",
+    "Cycle",
     "Deallocate",
     "DeclareCursor",
     "Default",
@@ -183,6 +187,7 @@ __all__ = [
     "LikeTable",
     "Listen",
     "Literal",
+    "LockTables",
     "Locking",
     "Merge",
     "MergeWhen",
@@ -213,8 +218,10 @@ __all__ = [
     "Rollback",
     "RollbackTo",
     "RowExpr",
+    "SampledTable",
     "Savepoint",
     "ScalarSubquery",
+    "Search",
     "Select",
     "SequenceOptions",
     "SetConstraints",
@@ -711,6 +718,12 @@ class FetchCursor(Statement, frozen=True, eq=False):
     direction: str = "FORWARD"
     count: int | None = 1
     move: bool = False
+
+
+class LockTables(Statement, frozen=True, eq=False):
+    names: tuple[Name, ...]
+    mode: str
+    nowait: bool = False
 
 
 class CloseCursor(Statement, frozen=True, eq=False):

@@ -98,6 +98,8 @@ class SequenceOptions(Node, frozen=True, eq=False):
     cycle: bool | None = None
     owner: tuple[str, ...] | None = None
     restart: int | None = None
+    name: Name | None = None
+    """SEQUENCE NAME, of an identity column."""
 
 
 class CreateSequence(Statement, frozen=True, eq=False):

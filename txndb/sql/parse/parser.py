@@ -25,7 +25,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, result_of, syntax_error, token_steps
 
-_UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load lock reassign reindex security""")
+_UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load reassign reindex security""")
 _SUPPORTED_OBJECTS: Final = {
     "create": words(
         "table index unique unlogged temp temporary local global database schema view sequence materialized type domain"

@@ -381,6 +381,15 @@ class TableRef(FromItem, frozen=True, eq=False):
     alias: Alias | None = None
 
 
+class SampledTable(FromItem, frozen=True, eq=False):
+    """`table TABLESAMPLE method (args) REPEATABLE (seed)`."""
+
+    table: TableRef
+    method: Name
+    args: tuple[Expr, ...]
+    seed: Expr | None = None
+
+
 class SubqueryRef(FromItem, frozen=True, eq=False):
     query: Query
     alias: Alias | None = None
@@ -417,12 +426,32 @@ class Join(FromItem, frozen=True, eq=False):
     using: tuple[str, ...] = ()
     natural: bool = False
     alias: Alias | None = None
+    using_alias: str | None = None
+    """`USING (…) AS name`: a table of the merged columns."""
 
 
 class Locking(Node, frozen=True, eq=False):
     strength: Lit["UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE"]
     of: tuple[Name, ...] = ()
     wait: Lit["BLOCK", "NOWAIT", "SKIP LOCKED"] = "BLOCK"
+
+
+class Search(Node, frozen=True, eq=False):
+    """`SEARCH DEPTH|BREADTH FIRST BY by SET column`."""
+
+    depth_first: bool
+    by: tuple[str, ...]
+    column: str
+
+
+class Cycle(Node, frozen=True, eq=False):
+    """`CYCLE by SET mark TO marked DEFAULT unmarked USING path`."""
+
+    by: tuple[str, ...]
+    mark: str
+    marked: Expr
+    unmarked: Expr
+    path: str
 
 
 class CommonTable(Node, frozen=True, eq=False):
@@ -434,6 +463,8 @@ class CommonTable(Node, frozen=True, eq=False):
     materialized: bool | None = None
     recursive: bool = False
     """It may name itself and the others of its WITH."""
+    search: Search | None = None
+    cycle: Cycle | None = None
 
 
 class Into(Node, frozen=True, eq=False):

@@ -13,11 +13,12 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
-from txndb.sql.plan.bind_expr import start_of, target_places
+from txndb.sql.plan.bind_expr import ExprBinder, start_of, target_places
 from txndb.sql.plan.coerce import common_type, type_display
 from txndb.sql.plan.expr import Col
 from txndb.sql.plan.logical import Aggregation, Join, Logical, Recursive, SetOp, WorkingRows
 from txndb.sql.plan.scope import Scope, Statement
+from txndb.sql.plan.searching import Trail
 from txndb.sql.types.core import TEXT, UNKNOWN, SqlType
 
 
@@ -46,14 +47,31 @@ class QueryBinder(Protocol):
     def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
         """With the columns coerced."""
 
+    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
+        """A binder of expressions."""
+
 
 def names_itself(table: ast.CommonTable) -> bool:
     """Whether the common table's query reads the common table."""
     return _place_of_name(table.query, table.name) > 0
 
 
-def _place_of_name(tree: ast.Node, name: str) -> int:
-    return _place(tree, lambda node: isinstance(node, ast.TableRef) and node.name.parts == (name,))
+def _place_of_name(tree: object, name: str) -> int:
+    """Where it is first named, but for the places where a common table further in has the same name."""
+    if isinstance(tree, ast.TableRef):
+        return tree.pos if tree.name.parts == (name,) else 0
+    if isinstance(tree, ast.Query):
+        for at, inner in enumerate(tree.with_):
+            if inner.name == name:
+                return 0 if inner.recursive else _place_of_name(tree.with_[: at + 1], name)
+    parts = (
+        msgspec.structs.astuple(tree)
+        if isinstance(tree, ast.Node)
+        else tree
+        if isinstance(tree, tuple)
+        else ()
+    )
+    return min(filter(None, [_place_of_name(part, name) for part in parts]), default=0)
 
 
 def _place(tree: ast.Node, is_meant: Callable[[ast.Node], bool]) -> int:
@@ -71,10 +89,8 @@ def _place(tree: ast.Node, is_meant: Callable[[ast.Node], bool]) -> int:
     return found
 
 
-def bind_recursive(binder: QueryBinder, table: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
-    """The plan of a common table that reads itself, and its columns' names."""
-    st, query = binder.st, table.query
-    assert isinstance(query, ast.Query)
+def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
+    """The two queries; an error where the common table has another form."""
     body = query.body
     while isinstance(body, ast.Query) and not (body.order_by or body.limit or body.offset or body.with_):
         body = body.body
@@ -100,14 +116,42 @@ def bind_recursive(binder: QueryBinder, table: ast.CommonTable, scope: Scope) ->
             raise FeatureNotSupportedError(
                 f"{clause} in a recursive query is not implemented", position=place
             )
+    if place := _place_of_name(query.with_, table.name):
+        message = f'recursive reference to query "{table.name}" must not appear within a subquery'
+        raise sql_error("42P19", message, position=place)
+    return body
+
+
+def bind_recursive(binder: QueryBinder, table: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
+    """The plan of a common table that reads itself, and its columns' names."""
+    st, query = binder.st, table.query
+    assert isinstance(query, ast.Query)
+    body = _union_of(table, query)
+    depth = len(st.ctes)
+    st.define(query.with_, scope)
+    try:
+        return _rounds(binder, table, body, scope)
+    finally:
+        del st.ctes[depth:]
+
+
+def _rounds(
+    binder: QueryBinder, table: ast.CommonTable, body: ast.SetOperation, scope: Scope
+) -> tuple[Logical, list[str]]:
+    st = binder.st
     base, names = binder.bind_operand(body.left, scope)
     base = binder.settle_unknown(base, [TEXT if c.type.oid == UNKNOWN.oid else c.type for c in base.columns])
+    if len(table.columns) > len(names):
+        return base, names  # which the caller refuses
     names = [*table.columns, *names[len(table.columns) :]]
+    trail, second = Trail(binder.exprs(Scope(), "CYCLE"), table, names), body.right
+    if trail.names:
+        base, names, second = trail.extended(base), [*names, *trail.names], trail.passing_on(second)
     columns = tuple(st.new_col(c.type, name) for c, name in zip(base.columns, names, strict=False))
     recursion = Recursion(table, names, columns, len(st.recursions) + st.recursions_done, scope.parent)
     st.recursions.append(recursion)
     try:
-        step, _ = binder.bind_operand(body.right, scope)
+        step, _ = binder.bind_operand(second, scope)
     finally:
         st.recursions.pop()
         st.recursions_done += 1
@@ -128,7 +172,10 @@ def bind_recursive(binder: QueryBinder, table: ast.CommonTable, scope: Scope) ->
                 hint="Cast the output of the non-recursive term to the correct type.",
                 position=places[number - 1],
             )
-    return Recursive(columns, base, binder.retype(step, types), recursion.number, body.all), names
+    step = binder.retype(step, types)
+    return Recursive(
+        columns, base, trail.extended(step) if trail.names else step, recursion.number, body.all
+    ), names
 
 
 def reference(st: Statement, recursion: Recursion, scope: Scope, position: int) -> tuple[Logical, list[str]]:

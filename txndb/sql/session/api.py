@@ -106,6 +106,8 @@ class Result(msgspec.Struct):
     copy: CopyIn | CopyOut | None = None
     rest: Rest | None = None
     """More rows, for a caller that takes them in pieces; the tag is then the rest's."""
+    binary: bool = False
+    """The rows are a BINARY cursor's."""
 
 
 def column_infos(output: tuple[OutputColumn, ...] | None) -> tuple[ColumnInfo, ...] | None:

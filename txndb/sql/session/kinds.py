@@ -17,6 +17,7 @@ _NEED_NO_TRANSACTION: Final = (
     ast.Release,
     ast.RollbackTo,
     ast.DeclareCursor,
+    ast.LockTables,
 )
 
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from typing import Protocol
+from typing import Final, Protocol
 
 from txndb.errors import InFailedTransactionError, TxndbError, sql_error
 from txndb.sql.parse import ast
@@ -33,6 +33,7 @@ from txndb.sql.session.planning.planner import Planner, must_fit, only
 from txndb.sql.session.planning.source import Source, make_source
 from txndb.sql.session.planning.turns import TURN_CHARS, parsed_in_turns
 from txndb.sql.session.presence import Presence
+from txndb.sql.session.queries.cursors import Cursor, run_execute
 from txndb.sql.session.queries.opened import OpenQueries
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatements
@@ -42,6 +43,8 @@ from txndb.sql.session.temporary import TemporaryTables
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.session.waits import Bound
 from txndb.sql.types.core import type_by_oid
+
+_ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
 
 
 class Utilities(Protocol):
@@ -86,6 +89,7 @@ class Session:
         self.notices: list[Notice] = []
         """For the client, who takes them out."""
         self.temporary = TemporaryTables(context.info, self.run_text)
+        context.info.cursors = self.queries.rows
         context.info.prepared = self.prepared.rows
         context.locks.warn = lambda text: self.notice("WARNING", "01000", text)
         context.info.parameters = FunctionParameters(self.transactions)
@@ -204,9 +208,7 @@ class Session:
 
     def _refuse_failed(self, source: Source) -> None:
         if not isinstance(self.planner.parse(source)[0], ast.Rollback | ast.RollbackTo | ast.Commit):
-            raise InFailedTransactionError(
-                "current transaction is aborted, commands ignored until end of transaction block"
-            )
+            raise InFailedTransactionError(_ABORTED)
 
     # --- the simple protocol
 
@@ -343,7 +345,7 @@ class Session:
                 f"bind message supplies {len(params)} parameters, but prepared statement "
                 f'"{prepared_name}" requires {len(prepared.param_oids)}',
             )
-        if portal and portal in self.queries.portals:
+        if portal and (portal in self.queries.portals or portal in self.queries.cursors):
             raise sql_error("42P03", f'cursor "{portal}" already exists')
         if isinstance(prepared.source.node, ast.FetchCursor):  # the name may mean another cursor by now
             prepared.tell(self.utilities.columns(self, prepared.source.node))
@@ -352,19 +354,28 @@ class Session:
         made = self.queries.portals[portal] = Portal(portal, prepared, params, depth)
         return made
 
-    def cursor_columns(self, name: str) -> tuple[ColumnInfo, ...] | None:
-        """The columns of a cursor of DECLARE; None if there is none of that name."""
-        cursor = self.queries.cursors.get(name)
-        return None if cursor is None else cursor.columns
+    def cursor(self, name: str) -> Cursor | None:
+        """A cursor of DECLARE, or a portal that FETCH has read."""
+        return self.queries.cursors.get(name)
 
     async def run_portal(self, portal: str, max_rows: int = 0, *, final: bool = False) -> Result:
         """Run or go on with a portal. `final`: a Sync follows at once, so that what nothing came before may commit,
         and be retried, right here. Anything else is a part of the batch's transaction."""
         found = self.queries.portals.get(portal)
+        if found is None and portal in self.queries.cursors:
+            return await self.guard.run(self._run_cursor(portal, max_rows))
         if found is None:
             raise sql_error("34000", f'portal "{portal}" does not exist')
         self.presence.query = found.prepared.source.text
         return await self.guard.run(self._run_portal(found, max_rows, final))
+
+    async def _run_cursor(self, name: str, max_rows: int) -> Result:
+        if self.status == "E":
+            raise InFailedTransactionError(_ABORTED)
+        try:
+            return await run_execute(self.queries.cursors, name, max_rows)
+        except TxndbError as error:
+            raise await self.transactions.failed(error) from None
 
     async def _run_portal(self, portal: Portal, max_rows: int, final: bool) -> Result:
         source = portal.prepared.source

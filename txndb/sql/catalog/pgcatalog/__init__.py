@@ -80,6 +80,7 @@ _MAKERS: Final[dict[str, Maker]] = {
     "views": infoschema.info_views,
 }
 _SESSION_MAKERS: Final[dict[str, Maker]] = {
+    "pg_cursors": views.pg_cursors,
     "pg_settings": views.pg_settings,
     "pg_prepared_statements": views.pg_prepared_statements,
     "pg_extension": views.pg_extension,

@@ -170,6 +170,13 @@ def pg_prepared_statements(view: View) -> Iterator[Row]:
         }
 
 
+def pg_cursors(view: View) -> Iterator[Row]:
+    """The session's cursors and portals."""
+    columns = ("name", "statement", "is_holdable", "is_binary", "is_scrollable", "creation_time")
+    for row in view.info.cursors():
+        yield dict(zip(columns, row, strict=True))
+
+
 def pg_extension(view: View) -> Iterator[Row]:
     """Those that the database was told to have."""
     database = view.catalog.database(view.info.database)

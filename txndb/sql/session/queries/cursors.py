@@ -13,7 +13,8 @@ Invariants:
    (`settle`), at most `CURSOR_ROWS_MAX` of them.
 2. A cursor ends with its transaction, or with the savepoint after which it was declared. One WITH HOLD has read all
    its rows when that commits; declared outside a transaction it reads on at its own snapshot, which locks nothing.
-BINARY is refused.
+
+Cursors and the protocol's portals share their names: Execute reads a cursor, and FETCH makes a portal one.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any
 
-from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.limits import CURSOR_ROWS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result
@@ -34,6 +35,7 @@ class Cursor:
     """One cursor. `place` as in the picture; `rows[0]` is row number `first`, read and kept."""
 
     __slots__ = (
+        "binary",
         "block",
         "broken",
         "columns",
@@ -41,16 +43,18 @@ class Cursor:
         "first",
         "hold",
         "kept",
+        "made_us",
         "place",
         "rows",
         "scroll",
         "stream",
+        "text",
     )
 
     def __init__(
         self,
         block: Block,
-        stream: AsyncIterator[list[Any]],
+        stream: AsyncIterator[list[Any]] | None,
         columns: tuple[ColumnInfo, ...],
         *,
         scroll: bool,
@@ -68,6 +72,10 @@ class Cursor:
         """Whether that is over."""
         self.broken = False
         """Its query failed or was interrupted: only CLOSE is left."""
+        self.binary = False
+        """Whether rows travel in binary where the client cannot choose."""
+        self.text = ""
+        self.made_us = 0
         self.place = 0
         self.first = 1
         self.rows: list[Row] = []
@@ -195,8 +203,6 @@ class Cursor:
 
 def must_be_supported(node: ast.DeclareCursor) -> None:
     """0A000 for the kinds of cursors that are not there."""
-    if node.binary:
-        raise FeatureNotSupportedError("BINARY cursors are not supported", position=node.pos)
     if node.hold and node.query.locking:
         strength = node.query.locking[0].strength
         raise sql_error(
@@ -226,7 +232,14 @@ async def run_fetch(cursors: dict[str, Cursor], node: ast.FetchCursor) -> Result
         raise
     if node.move:
         return Result(f"MOVE {len(rows)}")
-    return Result(f"FETCH {len(rows)}", cursor.columns, rows)
+    return Result(f"FETCH {len(rows)}", cursor.columns, rows, binary=cursor.binary)
+
+
+async def run_execute(cursors: dict[str, Cursor], name: str, max_rows: int) -> Result:
+    """The protocol's Execute; 0: all rows."""
+    result = await run_fetch(cursors, ast.FetchCursor(name=name, direction="FORWARD", count=max_rows or None))
+    count = len(result.rows)
+    return Result(f"SELECT {count}", result.columns, result.rows, 0 < max_rows == count)
 
 
 async def close(cursors: dict[str, Cursor], name: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TypeVar
 
 from txndb.sql.session.block import Block
@@ -19,10 +20,20 @@ class OpenQueries:
         self.cursors: dict[str, Cursor] = {}
 
     def close_portal(self, name: str) -> None:
-        """Forget a portal; no error if there is none."""
+        """Forget a portal, or a cursor; no error if there is none."""
+        cursor = self.cursors.pop(name, None)
+        if cursor is not None and cursor.kept:
+            cursor.block.release()
         portal = self.portals.pop(name, None)
         if portal is not None and portal.own_block:
             portal.release()
+
+    def rows(self) -> Iterator[tuple[str, str, bool, bool, bool, int]]:
+        """Those of pg_cursors."""
+        for name, cursor in self.cursors.items():
+            yield name, cursor.text, cursor.hold, cursor.binary, cursor.scroll, cursor.made_us
+        for name, portal in self.portals.items():
+            yield name, portal.prepared.source.text, False, False, False, portal.prepared.made_us
 
     def end(self) -> None:
         """The transaction is over."""

@@ -17,6 +17,7 @@ from txndb.errors import LimitError, SqlError
 from txndb.limits import CURSOR_ROWS_MAX
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
+from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.prepared import PreparedStatement
 
 
@@ -29,6 +30,8 @@ class Portal:
         "columns",
         "depth",
         "done",
+        "given",
+        "last",
         "name",
         "own_block",
         "params",
@@ -45,6 +48,9 @@ class Portal:
         self.columns = prepared.columns
         self.stream: AsyncIterator[list[Any]] | None = None
         self.buffer: list[Any] = []
+        self.given = 0
+        self.last: list[Any] = []
+        """The row that it stands on, which is number `given`; none before the first and after the last."""
         self.done = False
         self.readable = False
         """Whether its query runs, or has run to its end and left rows."""
@@ -91,9 +97,21 @@ class Portal:
         """The next of the rows that were read."""
         count = max_rows or len(self.buffer)
         rows, self.buffer = self.buffer[:count], self.buffer[count:]
+        self.given += len(rows)
+        self.last = rows[-1:] if len(rows) == max_rows else []
         verb, _, number = self.tag.rpartition(" ")
         tag = f"{verb} {len(rows)}" if number.isdigit() else self.tag
         return Result(tag, self.columns, rows, bool(self.buffer) or not self.done)
+
+    def as_cursor(self, block: Block) -> Cursor:
+        """A cursor that goes on where it stands."""
+        made = Cursor(block, None if self.done else self.stream, self.columns or (), scroll=False)
+        made.depth, made.broken = self.depth, not self.readable
+        made.text, made.made_us = self.prepared.source.text, self.prepared.made_us
+        made.rows = self.last + self.buffer
+        made.first = self.given + 1 - len(self.last)
+        made.place = made.first if self.given else 0
+        return made
 
     def release(self) -> None:
         """Give back the snapshot that was taken for it, if any; a transaction ends by itself."""

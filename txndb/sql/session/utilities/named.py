@@ -10,6 +10,7 @@ from txndb.sql.plan.coerce import resolve_type_name
 from txndb.sql.plan.scope import Statement
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
+from txndb.sql.session.kinds import PLANNED
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries import cursors
 from txndb.sql.session.queries.prepared import PreparedStatement
@@ -80,22 +81,39 @@ async def declare(
             used.release()
         raise
     made.kept = block is None
+    made.binary, made.text, made.made_us = node.binary, source.text, session.env.now_us()
     session.queries.cursors[node.name] = made
     return Result("DECLARE CURSOR")
 
 
-async def fetch(session: Session, node: ast.FetchCursor, _s: Source, _p: Any, _b: Any) -> Result:
+async def fetch(session: Session, node: ast.FetchCursor, _s: Source, _p: Any, block: Block | None) -> Result:
     """FETCH and MOVE."""
+    portal = session.queries.portals.get(node.name)
+    if portal is not None:
+        source = portal.prepared.source
+        if block is None or portal.columns is None or not isinstance(source.node, PLANNED):
+            raise sql_error("55000", f'portal "{node.name}" cannot be run')
+        if not portal.readable and not portal.done:
+            if isinstance(source.node, ast.Query):
+                await session.runner.open_portal(portal, block)
+            else:
+                portal.hold(await session.run_inner(source, portal.params, block))
+        session.queries.cursors[node.name] = session.queries.portals.pop(node.name).as_cursor(block)
     return await cursors.run_fetch(session.queries.cursors, node)
 
 
 async def close(session: Session, node: ast.CloseCursor, _s: Source, _p: Any, _b: Any) -> Result:
     """CLOSE."""
+    if node.name is not None and node.name in session.queries.portals:
+        session.close_portal(node.name)
+        return Result("CLOSE CURSOR")
     if node.name is not None:
         await cursors.close(session.queries.cursors, node.name)
         return Result("CLOSE CURSOR")
     for name in list(session.queries.cursors):
         await cursors.close(session.queries.cursors, name)
+    for name in list(session.queries.portals):
+        session.close_portal(name)
     return Result("CLOSE CURSOR ALL")
 
 

@@ -27,6 +27,7 @@ from txndb.sql.session.utilities.control import (
 from txndb.sql.session.utilities.ddl import OBJECT_STATEMENTS, WORDS, alter, run_ddl_statement, vacuum
 from txndb.sql.session.utilities.explain import explain_statement
 from txndb.sql.session.utilities.grants import grant
+from txndb.sql.session.utilities.lock import lock_tables
 from txndb.sql.session.utilities.named import (
     close,
     deallocate,
@@ -93,7 +94,7 @@ class UtilityStatements:
                 found = session.prepared.find(node.name)
                 return found.columns if found is not None else None
             case ast.FetchCursor():
-                cursor = session.queries.cursors.get(node.name)
+                cursor = session.queries.cursors.get(node.name) or session.queries.portals.get(node.name)
                 return cursor.columns if cursor is not None and not node.move else None
         return None
 
@@ -131,6 +132,7 @@ _HANDLERS: dict[type, Handler] = {
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
     ast.Grant: grant,
+    ast.LockTables: lock_tables,
     ast.Listen: listen,
     ast.Notify: notify,
     ast.Copy: _copy,

@@ -1,0 +1,32 @@
+"""Cursors of SQL and portals of the protocol are read and closed by each other's means."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from tests.server.test_batches import Raw
+from txndb.pgwire import frontend
+from txndb.pgwire.backend import DataRow, ErrorResponse
+from txndb.server.embedded import open_embedded
+
+NUMBERS = "SELECT generate_series(1, 5)"
+
+
+def test_either_is_the_other() -> None:
+    with open_embedded(None) as node, closing((client := Raw(node)).sock):
+
+        def ask(message: str | bytes) -> list[object]:
+            got = client.put(frontend.query(message) if isinstance(message, str) else message + frontend.SYNC)
+            errors = [m.fields["C"] for m in got if isinstance(m, ErrorResponse)]
+            return errors or [m.values[0] for m in got if isinstance(m, DataRow)]
+
+        ask("BEGIN")
+        ask(frontend.parse("", NUMBERS) + frontend.bind("p", "", []) + frontend.bind("q", "", []))
+        assert ask(frontend.execute("p", 2)) == [b"1", b"2"]
+        assert ask("MOVE p; FETCH p") == [b"4"]
+        assert ask(frontend.execute("p", 0)) == [b"5"]
+        assert ask("FETCH q") == [b"1"]
+        ask(f"CLOSE q; DECLARE q BINARY CURSOR FOR {NUMBERS}")
+        assert ask(frontend.execute("q", 1)) == [b"\0\0\0\1"]
+        assert ask(frontend.close("P", "q")) == []
+        assert ask("FETCH q") == ["34000"]
