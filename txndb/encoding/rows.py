@@ -25,8 +25,19 @@ from txndb.errors import CorruptionError
 
 SKIPPED_MIN: Final = 16
 """So many small columns cost as much to make as a row does to be narrowed."""
-ROW_KINDS: Final = ("bool", "int", "float", "decimal", "str", "bytes", "uuid", "interval", "dropped")
-"""An array's kind is that of its elements and `[]`."""
+ROW_KINDS: Final = (
+    "bool",
+    "int",
+    "float",
+    "decimal",
+    "str",
+    "bytes",
+    "uuid",
+    "interval",
+    "record",
+    "dropped",
+)
+"""An array's kind is that of its elements and `[]`. A record is bytes here: a row of its own, which SQL decodes."""
 
 RowEncoder = Callable[[Sequence[Any]], bytes]
 RowDecoder = Callable[[bytes], tuple[Any, ...]]
@@ -52,7 +63,7 @@ pack_row: Final[RowEncoder] = msgspec.msgpack.Encoder(decimal_format="string").e
 
 def is_plain(kind: str) -> bool:
     """Whether values come out of msgpack as they went in, but for Decimals."""
-    return kind != "interval" and not kind.endswith("[]")
+    return kind not in ("interval", "record") and not kind.endswith("[]")
 
 
 def reader(kind: str) -> Callable[[Any], Any] | None:
@@ -135,7 +146,7 @@ def page_decoder(kinds: Sequence[str], decode: RowDecoder) -> Callable[[bytes], 
             rows = decode_single(page)
         return rows
 
-    return decode_single if "dropped" in kinds else decode_page
+    return decode_page if {"dropped", "record", "record[]"}.isdisjoint(kinds) else decode_single
 
 
 def _page_type(kind: str) -> Any:

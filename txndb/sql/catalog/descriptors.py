@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.types.core import USER_TYPES
+from txndb.sql.types.core import ROW_TYPES, USER_TYPES
 
 FIRST_USER_ID: Final = 16384
 """Ids below are built-in objects', as in PostgreSQL."""
@@ -59,7 +59,10 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     generated: str | None = None
     """GENERATED ALWAYS AS (…) STORED: SQL text over the table's columns, evaluated whenever the row is written."""
     domain_id: int = 0
-    """The domain it was declared with; `type_oid` is that of the type below. 0 for none."""
+    """The domain it, or each element of it, was declared with; `type_oid` is that of the type below. 0 for none."""
+    fields: tuple[ColumnDesc, ...] = ()
+    """Of a table's column of a composite type, or of an array of one: a copy of the type's attributes, so that the
+    table's descriptor alone says how rows are stored."""
 
 
 class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -118,6 +121,31 @@ class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     valid: bool = True
 
 
+class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A trigger, kept by its table or view in the order of names, which is that of firing."""
+
+    id: int
+    name: str
+    function_id: int
+    timing: str
+    """BEFORE, AFTER or INSTEAD."""
+    events: tuple[str, ...]
+    """INSERT, UPDATE, DELETE, TRUNCATE."""
+    for_each_row: bool = False
+    columns: tuple[int, ...] = ()
+    """UPDATE OF, by position."""
+    when: str | None = None
+    """SQL text over `old` and `new`."""
+    arguments: tuple[str, ...] = ()
+    old_table: str = ""
+    new_table: str = ""
+    constraint: bool = False
+    deferral: str = ""
+    state: str = "O"
+    """Fires at the "O"rigin, at a "R"eplica, "A"lways, or is "D"isabled."""
+    comment: str = ""
+
+
 def is_rowid(column: ColumnDesc) -> bool:
     """Whether it is the hidden key of a table without a primary one."""
     return column.hidden and column.generated is None
@@ -144,6 +172,10 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     foreign_keys: tuple[ForeignKeyDesc, ...] = ()
     referenced_by: tuple[int, ...] = ()
     """The ids of the tables with foreign keys to this one, perhaps itself."""
+
+    triggers: tuple[TriggerDesc, ...] = ()
+    is_column_type: bool = False
+    """Whether a column has, or had, its row type: only then does a change of it look for others."""
 
     def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
         """The unique index over exactly these columns, which a foreign key to them needs."""
@@ -206,8 +238,11 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
     query: str
     search_path: tuple[str, ...]
     uses: tuple[int, ...]
-    """The tables, views and sequences that it reads."""
+    """The relations, functions and types that it names."""
     comment: str = ""
+    options: tuple[tuple[str, str], ...] = ()
+    """`check_option` and others of WITH (…)."""
+    triggers: tuple[TriggerDesc, ...] = ()
 
 
 EXTENSIONS: Final = {"pgcrypto": "1.3", "uuid-ossp": "1.1"}
@@ -251,7 +286,7 @@ class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TypeDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="type"):
-    """An enumerated type, its labels in order; or a domain, which has `base_oid`."""
+    """An enumerated type, its labels in order; a domain, which has `base_oid`; or a composite type."""
 
     id: int
     database_id: int
@@ -265,14 +300,76 @@ class TypeDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="type"):
     default: str | None = None
     checks: tuple[CheckDesc, ...] = ()
     """Over one column, `value`."""
+    domain_id: int = 0
+    """Of a domain over another one."""
+    composite: bool = False
+    columns: tuple[ColumnDesc, ...] = ()
+    """The attributes, whose positions are never reused."""
+    next_position: int = 0
 
     @property
     def oid(self) -> int:
         """The type's oid; that of arrays of it is the next."""
-        return USER_TYPES + 2 * self.id
+        return (ROW_TYPES if self.composite else USER_TYPES) + 2 * self.id
 
 
-Descriptor = TableDesc | SequenceDesc | ViewDesc | DatabaseDesc | SchemaDesc | RoleDesc | TypeDesc
+class ArgumentDesc(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A parameter of a function, or its result."""
+
+    name: str
+    type_oid: int
+    domain_id: int = 0
+    mode: str = "i"
+    """"i"n, "o"ut, "b"oth, "v"ariadic, or a column of RETURNS "t"ABLE."""
+    default: str | None = None
+
+
+class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="function"):
+    """A function or procedure. Its schema, name and the types of its inputs tell it from all others."""
+
+    id: int
+    database_id: int
+    schema_id: int
+    name: str
+    arguments: tuple[ArgumentDesc, ...]
+    result: ArgumentDesc
+    returns_set: bool = False
+    procedure: bool = False
+    language: str = ""
+    body: str = ""
+    form: str = ""
+    """RETURN or ATOMIC for a body of the standard: it looks for names along `search_path`, and depends on `uses`."""
+    search_path: tuple[str, ...] = ()
+    uses: tuple[int, ...] = ()
+    volatility: str = "v"
+    strict: bool = False
+    security: str = "invoker"
+    leakproof: bool = False
+    parallel: str = "unsafe"
+    cost: float = 100.0
+    rows: float = 1000.0
+    settings: tuple[tuple[str, str], ...] = ()
+    comment: str = ""
+
+    @property
+    def inputs(self) -> list[ArgumentDesc]:
+        """What it is given."""
+        return [argument for argument in self.arguments if argument.mode in "ibv"]
+
+    @property
+    def outputs(self) -> list[ArgumentDesc]:
+        """The parameters that make its result."""
+        return [argument for argument in self.arguments if argument.mode in "obt"]
+
+    @property
+    def kind(self) -> str:
+        """As messages call it."""
+        return "procedure" if self.procedure else "function"
+
+
+Descriptor = (
+    TableDesc | SequenceDesc | ViewDesc | DatabaseDesc | SchemaDesc | RoleDesc | TypeDesc | FunctionDesc
+)
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Descriptor] = msgspec.msgpack.Decoder(Descriptor)

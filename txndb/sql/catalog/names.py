@@ -7,8 +7,9 @@ from collections.abc import Sequence
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import SchemaDesc, SequenceDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type
 from txndb.sql.catalog.virtual import CatalogContext
-from txndb.sql.types.core import USER_TYPES, find_type, format_type, lookup_type
+from txndb.sql.types.core import USER_TYPES, find_type, format_type, lookup_type, type_owner
 
 _PLAIN = re.compile(r"[a-z_][a-z0-9_$]*\Z")
 _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
@@ -81,10 +82,15 @@ class CatalogNames:
             return lookup_type(text.lower().strip().removeprefix("pg_catalog.")).oid
         except SqlError:
             array = text.rstrip().endswith("[]")
-            found = find_stored_type(self.context, split_name(text.rstrip().removesuffix("[]")))
+            context, parts = self.context, split_name(text.rstrip().removesuffix("[]"))
+            found = find_stored_type(context, parts) or find_row_type(context.catalog, context.info, parts)
             if found is None:
                 raise
             return found.oid + array
+
+    def fields(self, oid: int) -> Fields:
+        """The names and types of a composite type's attributes."""
+        return as_fields(attributes_of(self.context.catalog, oid))
 
     def enum_number(self, oid: int, label: str) -> int:
         """The value of an enumerated type that a label means; 22P02 for none."""
@@ -148,7 +154,7 @@ class CatalogNames:
             case "regclass":
                 return self._relation_name(oid)
             case "regtype":
-                stored = self.context.catalog.type_by_oid(oid)
+                stored = self.context.catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
                 if stored is not None:
                     return quote_identifier(stored.name) + "[]" * (oid % 2)
                 return format_type(oid) if find_type(oid) is not None and oid < USER_TYPES else None

@@ -8,12 +8,13 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     DatabaseDesc,
     Descriptor,
+    FunctionDesc,
     IndexDesc,
     RoleDesc,
     SchemaDesc,
@@ -22,8 +23,8 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.uses import SHARED_OBJECTS, Use, named, relations_of, ways_to
-from txndb.sql.types.core import USER_TYPES, name_user_type
+from txndb.sql.catalog.uses import SHARED_OBJECTS, Use, functions_named, named, relations_of, ways_to
+from txndb.sql.types.core import USER_TYPES, name_user_type, type_owner
 
 Relation = TableDesc | SequenceDesc | ViewDesc
 
@@ -33,6 +34,7 @@ class Catalog:
 
     __slots__ = (
         "_databases",
+        "_functions",
         "_indexes",
         "_relations",
         "_roles",
@@ -58,6 +60,7 @@ class Catalog:
         self._databases: dict[str, DatabaseDesc] = {}
         self._schemas: dict[tuple[int, str], SchemaDesc] = {}
         self._roles: dict[str, RoleDesc] = {}
+        self._functions: dict[tuple[int, str], list[FunctionDesc]] = {}
         self._relations: dict[tuple[int, int, str], Relation] = {}
         self._types: dict[tuple[int, int, str], TypeDesc] = {}
         self._indexes: dict[tuple[int, int, str], tuple[TableDesc, IndexDesc]] = {}
@@ -77,6 +80,8 @@ class Catalog:
                 for index in (descriptor.primary, *descriptor.indexes):
                     if index is not descriptor.primary or descriptor.has_primary_key:
                         self._indexes[database, schema, index.name] = (descriptor, index)
+            case FunctionDesc():
+                self._functions.setdefault((descriptor.database_id, descriptor.name), []).append(descriptor)
             case TypeDesc():
                 self._types[descriptor.database_id, descriptor.schema_id, descriptor.name] = descriptor
                 name_user_type(descriptor.oid, descriptor.name)
@@ -87,7 +92,7 @@ class Catalog:
         """The same catalogue, which adds to `noted` what is looked up in it."""
         made = Catalog.__new__(Catalog)
         made.version, made.private, made.noted = self.version, self.private, noted
-        made.descriptors, made.derived = self.descriptors, self.derived
+        made.descriptors, made.derived, made._functions = self.descriptors, self.derived, self._functions
         made._databases, made._schemas, made._roles = self._databases, self._schemas, self._roles
         made._relations, made._indexes, made._types = self._relations, self._indexes, self._types
         return made
@@ -136,13 +141,25 @@ class Catalog:
 
     def type_by_oid(self, oid: int) -> TypeDesc | None:
         """The stored type that an oid means, be it the type's or that of its arrays."""
-        found = self.by_id((oid - USER_TYPES) // 2) if oid >= USER_TYPES else None
+        found = self.by_id(type_owner(oid)) if oid >= USER_TYPES else None
         return found if isinstance(found, TypeDesc) else None
 
     def types(self, database_id: int) -> list[TypeDesc]:
         """The database's stored types, by id."""
         self.note((relations_of(database_id),))
         found = [d for d in self.descriptors.values() if isinstance(d, TypeDesc)]
+        return [d for d in found if d.database_id == database_id]
+
+    def overloads(self, database_id: int, name: str) -> Sequence[FunctionDesc]:
+        """The functions and procedures of that name, in all schemas."""
+        if self.noted is not None:
+            self.noted.add(functions_named(database_id, name))
+        return self._functions.get((database_id, name), ())
+
+    def functions(self, database_id: int) -> list[FunctionDesc]:
+        """The database's functions and procedures, by id."""
+        self.note((relations_of(database_id),))
+        found = [d for d in self.descriptors.values() if isinstance(d, FunctionDesc)]
         return [d for d in found if d.database_id == database_id]
 
     def index(

@@ -13,6 +13,7 @@ from typing import Final
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
+    FunctionDesc,
     SchemaDesc,
     SequenceDesc,
     TableDesc,
@@ -42,6 +43,11 @@ def named(kind: str, name: str) -> str:
     return f"{kind} {name}"
 
 
+def functions_named(database_id: int, name: str) -> str:
+    """The functions of one name, in all schemas."""
+    return named(f"function {database_id}", name)
+
+
 def ways_to(found: Descriptor) -> Collection[Use]:
     """Every use that finds this object."""
     match found:
@@ -56,6 +62,8 @@ def ways_to(found: Descriptor) -> Collection[Use]:
             | TypeDesc(database_id=database, schema_id=schema)
         ):
             return [found.id, (database, schema, found.name), relations_of(database)]
+        case FunctionDesc(database_id=database):
+            return [found.id, functions_named(database, found.name), relations_of(database)]
         case DatabaseDesc():
             return [found.id, named("database", found.name), SHARED_OBJECTS]
         case SchemaDesc():

@@ -31,6 +31,7 @@ from txndb.sql.plan.expr import (
     Coalesce,
     Col,
     Const,
+    Each,
     Extreme,
     InList,
     InSet,
@@ -305,6 +306,12 @@ class Codegen:
         self._operands.pop()
         return f"({body} if ({name} := {value},) else None)"
 
+    def _each(self, expr: Each) -> str:
+        value = self.value(expr.value)
+        self._operands.append(self.temp())
+        body = self.value(expr.body)
+        return f"{self.bind(_tested, 'f')}({value}, lambda {self._operands.pop()}: {body})"
+
     def _operand(self, expr: Operand) -> str:
         return self._operands[-1]
 
@@ -327,7 +334,7 @@ class Codegen:
 
     def _make_array(self, expr: MakeArray) -> str:
         items = ", ".join(self.value(i) for i in expr.items)
-        if expr.type.oid != RECORD.oid:
+        if expr.type.kind != "record":
             nested = any(i.type.category == "A" for i in expr.items)
             return f"{self.bind(array_of_arrays, 'f')}([{items}])" if nested else f"[{items}]"
         return f"{self.bind(record_class(tuple(i.type for i in expr.items), expr.names), 'f')}([{items}])"
@@ -420,6 +427,7 @@ _VALUES: dict[type, Callable[[Codegen, Any], str]] = {
     InSet: Codegen._in_set,
     Case: Codegen._case,
     Let: Codegen._let,
+    Each: Codegen._each,
     Operand: Codegen._operand,
     Coalesce: Codegen._coalesce,
     Extreme: Codegen._extreme,
@@ -431,6 +439,12 @@ _VALUES: dict[type, Callable[[Codegen, Any], str]] = {
 
 
 # --- run-time helpers of the generated code
+
+
+def _tested(array: list[Any] | None, test: Callable[[Any], Any]) -> list[Any] | None:
+    for item in elements(array or []):
+        test(item)
+    return array
 
 
 def _in_values(value: Any, items: tuple[Any, ...]) -> bool | None:

@@ -25,6 +25,7 @@ from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.exec.composites import with_composites
 from txndb.sql.plan.access import stored_positions
 from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.ordering import key_form
@@ -118,7 +119,9 @@ class IndexCodec:
         self.written = self.stored if index.where < 0 else (*self.stored, index.where)
         """The columns that decide on a row's entry."""
         stored = [kinds[p] for p in self.stored]
-        self.encode_entry, self.decode = row_codec(stored)
+        self.encode_entry, self.decode = with_composites(
+            enumerate(map(table.column_at, self.stored)), row_codec(stored)
+        )
         self.pack = pack_row if all(map(is_plain, stored)) else self.encode_entry
         self.decode_page = page_decoder(stored, self.decode)
         self.entry_values = _taker(self.stored)
@@ -199,7 +202,9 @@ class TableCodec:
         self.kinds = tuple(kinds)
         self.missing = tuple(missing)
         self.pads = frozenset(pads)
-        self.encode, self.decode = row_codec(kinds, missing)
+        self.encode, self.decode = with_composites(
+            [(c.position, c) for c in table.columns], row_codec(kinds, missing)
+        )
         self.decode_page = page_decoder(kinds, self.decode)
         self.primary = IndexCodec(table, table.primary, kinds, self.pads, formed)
         self.secondary = tuple(IndexCodec(table, index, kinds, self.pads, formed) for index in table.indexes)

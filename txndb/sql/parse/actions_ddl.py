@@ -527,7 +527,9 @@ class DdlActions(QueryActions):
         query: ast.Query,
         with_data: bool | None,
     ) -> ast.CreateView:
-        view = self.create_view(pos, None, name, columns, as_, query)
+        view = ast.CreateView(
+            name, query, self.sql[as_.end : self.lookahead.start], as_.end, tuple(columns or ()), pos=pos
+        )
         if with_data is not None:
             text = view.text[: view.text.lower().rindex("with")]
             view = msgspec.structs.replace(view, text=text)

@@ -145,3 +145,10 @@ class AlterView(ast.Statement, frozen=True, eq=False):
     name: ast.Name
     action: ast.AlterAction
     if_exists: bool = False
+
+
+class WithPart(ast.Expr, frozen=True, eq=False):
+    """What a variable is after `target := value`, where the target is an element or a field of it."""
+
+    target: ast.Expr
+    value: ast.Expr

@@ -28,8 +28,9 @@ from txndb.sql.plan.bind_from import bind_from, make_scan
 from txndb.sql.plan.bind_query import QueryBinder, expand_star, output_name
 from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.deparse import deparse, quote_literal
-from txndb.sql.plan.domains import checked
+from txndb.sql.plan.domains import constrained
 from txndb.sql.plan.expr import Bound, Call, Col, Const, columns_of
+from txndb.sql.plan.functions import served
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, ValuesRows
 from txndb.sql.plan.related import use_children, use_parents
@@ -73,10 +74,9 @@ def assign(st: Statement, expr: Bound, column: ColumnDesc, position: int = 0) ->
     target = column_type(column)
     try:
         value = coerce(st, expr, target, "a", position=position)
-        domain = st.catalog.by_id(column.domain_id) if column.domain_id else None
-        if not isinstance(domain, TypeDesc):
-            return value
-        return checked(st, value, domain, lambda scope: ExprBinder(st, scope, no_rows, clause="CHECK"))
+        return constrained(
+            st, value, column.domain_id, lambda scope: ExprBinder(st, scope, no_rows, clause="CHECK")
+        )
     except TxndbError as error:
         if error.code == "42804":
             raise sql_error(
@@ -94,7 +94,10 @@ def no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
 
 
 def _next_rowid(context: Any) -> int:
-    number: int = context.session.sequences.next_rowid()
+    try:
+        number: int = context.session.sequences.next_rowid()
+    except FeatureNotSupportedError as need:
+        number = served(context, need, context.session.sequences.next_rowid)
     return number
 
 
@@ -105,7 +108,7 @@ def default_of(st: Statement, column: ColumnDesc) -> Bound:
     text = column.default
     if column.domain_id and text is None:
         domain = st.catalog.by_id(column.domain_id)
-        text = domain.default if isinstance(domain, TypeDesc) else None
+        text = domain.default if isinstance(domain, TypeDesc) and domain.base_oid == column.type_oid else None
         if text is None:
             return assign(st, Const(column_type(column), None), column)
     if text is None:

@@ -7,15 +7,26 @@ put. Aggregates are collected as `Aggregate` nodes where they are allowed, refus
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import WithPart
 from txndb.sql.plan import functions as fns
-from txndb.sql.plan.coerce import coerce, common_type, resolve_type_name, retyped, type_display, unify
-from txndb.sql.plan.domains import base_type, checked, find_domain
+from txndb.sql.plan.calls import bind_routine
+from txndb.sql.plan.coerce import (
+    coerce,
+    coerce_anyhow,
+    common_type,
+    resolve_type_name,
+    retyped,
+    type_display,
+    unify,
+)
+from txndb.sql.plan.domains import constrained, find_domain
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     And,
@@ -37,18 +48,21 @@ from txndb.sql.plan.expr import (
     Or,
     Param,
     Quantified,
+    SetCall,
     is_volatile,
+    transform,
     walk,
 )
+from txndb.sql.plan.fields import all_fields, named_field, row_null_test, type_of_row
+from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, SortItem
 from txndb.sql.plan.scope import Scope, Statement
-from txndb.sql.plan.sets import call_of, field_of
-from txndb.sql.plan.subscripts import bind_access
+from txndb.sql.plan.sets import call_of
+from txndb.sql.plan.subscripts import bind_access, root_of, with_part
 from txndb.sql.plan.windows import Windows, bind_call, is_window_function
 from txndb.sql.types.core import (
     BOOL,
     INT4,
-    RECORD,
     TEXT,
     UNKNOWN,
     SqlType,
@@ -146,7 +160,15 @@ class ExprBinder:
     # --- names
 
     def _column(self, node: ast.ColumnRef) -> Bound:
-        found = resolve_column(self.st, self.scope, node)
+        found: Bound
+        if (
+            self.st.variables is not None and node.pos
+        ):  # a kept expression, which has no positions, knows of none
+            found = self.st.variables.resolve(
+                self.st, node, partial(resolve_column, self.st, self.scope, node)
+            )
+        else:
+            found = resolve_column(self.st, self.scope, node)
         if isinstance(found, Col):
             self.positions.setdefault(found.id, node.pos)
         return found
@@ -162,7 +184,7 @@ class ExprBinder:
     def _field(self, node: ast.FieldSelect) -> Bound:
         """`(t).a` is `t.a`; other row values know their fields by their type."""
         base = node.base
-        if isinstance(base, ast.ColumnRef) and len(base.parts) == 1 and node.field != "*":
+        if isinstance(base, ast.ColumnRef) and len(base.parts) == 1 and not self.scope.lookup(base.parts):
             try:
                 return resolve_column(
                     self.st, self.scope, ast.ColumnRef((*base.parts, node.field), pos=base.pos)
@@ -170,19 +192,27 @@ class ExprBinder:
             except TxndbError as error:
                 if error.code != "42P01":
                     raise
-        bound = self.bind(base)
-        if bound.type.oid == RECORD.oid:
-            found = field_of(bound, node.field)
-            if found is None:
-                message = f'could not identify column "{node.field}" in record data type'
-                raise sql_error("42703", message, position=base.pos)
-            return found
-        raise sql_error(
-            "42809",
-            f"column notation .{node.field} applied to type {type_display(bound.type)}, "
-            "which is not a composite type",
-            position=base.pos,
+        return named_field(self.st, self.bind(base), node.field, base.pos)
+
+    def _with_part(self, node: WithPart) -> Bound:
+        old = self.bind(root_of(node.target))
+        return with_part(self, node.target, old, partial(coerce_anyhow, self.st, self.bind(node.value)))
+
+    def in_domain(self, value: Bound, domain_id: int) -> Bound:
+        """The value, which fails where it breaks the constraints of that domain, or of those of its fields."""
+        return constrained(
+            self.st, value, domain_id, lambda scope: ExprBinder(self.st, scope, self.bind_query)
         )
+
+    def _lazily(self, bind: Callable[[], Bound]) -> Bound:
+        """An expression with branches: its subqueries run only when they are reached, if it calls a user's function."""
+        st, first = self.st, len(self.applies)
+        before, st.calls = st.calls, False
+        made = bind()
+        if st.calls:
+            made = inlined(st, self.applies, made, first)
+        st.calls |= before
+        return made
 
     def _param(self, node: ast.Param) -> Bound:
         return self.st.param(node.index, node.pos)
@@ -256,10 +286,12 @@ class ExprBinder:
             parts = tuple(IsTest(BOOL, self.bind(i), "NULL", node.negated) for i in node.arg.items)
             return And(BOOL, parts) if len(parts) > 1 else parts[0]
         bound = self.bind(node.arg)
-        fields = row_fields(bound)
+        fields = row_fields(bound) if isinstance(node.arg, ast.ColumnRef | ast.Star) else ()
         if fields:
             tests = tuple(IsTest(BOOL, f, "NULL", node.negated) for f in fields)
             return And(BOOL, tests) if len(tests) > 1 else tests[0]
+        if bound.type.kind == "record":
+            return row_null_test(bound, node.negated)
         return IsTest(BOOL, bound, "NULL", node.negated)
 
     def _is_distinct(self, node: ast.IsDistinct) -> Bound:
@@ -422,6 +454,9 @@ class ExprBinder:
     # --- constructors and conditionals
 
     def _case(self, node: ast.Case) -> Bound:
+        return self._lazily(partial(self._branches, node))
+
+    def _branches(self, node: ast.Case) -> Bound:
         if node.operand is None:
             return self._searched_case(node, None)
         return _named(self.bind(node.operand), lambda operand: self._searched_case(node, operand))
@@ -443,10 +478,10 @@ class ExprBinder:
         return Case(unified[0].type, tuple(zip(conditions, unified[1:], strict=True)), unified[0])
 
     def _cast(self, node: ast.Cast) -> Bound:
-        domain = None if node.type.array_dims else find_domain(self.st, node.type.parts)
-        if domain is not None:
-            value = coerce(self.st, self.bind(node.arg), base_type(domain), "e", position=node.pos)
-            return checked(self.st, value, domain, lambda scope: ExprBinder(self.st, scope, self.bind_query))
+        domain = find_domain(self.st, node.type.parts, node.type.pos)
+        return self.in_domain(self._cast_value(node), domain.id if domain is not None else 0)
+
+    def _cast_value(self, node: ast.Cast) -> Bound:
         target = resolve_type_name(self.st, node.type)
         element = element_of(target)
         if isinstance(node.arg, ast.ArrayExpr) and element is not None:
@@ -485,6 +520,9 @@ class ExprBinder:
     def _row(self, node: ast.RowExpr) -> Bound:
         items: list[Bound] = []
         for item in node.items:
+            if isinstance(item, ast.FieldSelect) and item.field == "*":
+                items += [field for _, field in all_fields(self.st, self.bind(item.base))]
+                continue
             bound = self.bind_known(item)
             items += row_fields(bound) if isinstance(item, ast.Star) else [bound]
         names = [f"f{at}" for at in range(1, len(items) + 1)]
@@ -510,6 +548,11 @@ class ExprBinder:
         special = _SPECIAL.get(name) if len(node.name) == 1 else None
         if special is not None:
             return special(self, node)
+        own = bind_routine(self, node)
+        if own is not None:
+            if isinstance(own, SetCall):
+                self._must_allow_sets(node)
+            return own
         if node.over is not None:
             return self._window_function(node)
         if is_window_function(name):
@@ -545,8 +588,7 @@ class ExprBinder:
             error.position = error.position or position
             raise
 
-    def _set(self, node: ast.FunctionCall) -> Bound:
-        """A call that returns a set."""
+    def _must_allow_sets(self, node: ast.FunctionCall) -> None:
         if self._inside_aggregate or self._inside_window:
             what = "aggregate" if self._inside_aggregate else "window"
             raise FeatureNotSupportedError(
@@ -559,6 +601,10 @@ class ExprBinder:
             raise FeatureNotSupportedError(
                 f"set-returning functions are not allowed in {where}", position=node.pos
             )
+
+    def _set(self, node: ast.FunctionCall) -> Bound:
+        """A call that returns a set."""
+        self._must_allow_sets(node)
         made = fns.bind_set(self.st, node, [self.bind(arg) for arg in node.args], node.pos)
         return call_of(*made, node.pos)
 
@@ -622,6 +668,9 @@ class ExprBinder:
         return Grouping(INT4, tuple(self.bind(arg) for arg in node.args))
 
     def _coalesce(self, node: ast.FunctionCall) -> Bound:
+        return self._lazily(partial(self._first_known, node))
+
+    def _first_known(self, node: ast.FunctionCall) -> Bound:
         args = self._unified(node.args, "COALESCE")
         return args[0] if len(args) == 1 else Coalesce(args[0].type, tuple(args))
 
@@ -730,7 +779,7 @@ def whole_row(statement: Statement, scope: Scope, table: str) -> Bound | None:
         return None
     fields = tuple(_through(statement, chain, c.col) for c in current.columns if c.table == table)
     names = tuple(c.name for c in current.columns if c.table == table)
-    type_ = row_type(zip([field.type for field in fields], names, strict=True))
+    type_ = type_of_row(statement, [c for c in current.columns if c.table == table])
     row = MakeArray(type_, fields, names)
     mark = current.marks.get(table)
     if mark is not None:
@@ -746,13 +795,15 @@ def row_fields(expr: Bound) -> tuple[Bound, ...]:
     """The fields of a row constructor or a table's row; () of any other expression."""
     if isinstance(expr, Case):
         expr = expr.otherwise
-    return expr.items if isinstance(expr, MakeArray) and expr.type.oid == RECORD.oid else ()
+    return expr.items if isinstance(expr, MakeArray) and expr.type.kind == "record" else ()
 
 
 def _through(statement: Statement, chain: list[Scope], col: Bound) -> Bound:
     """Seen from the innermost scope: the column itself, or the parameter it is handed down as."""
-    if not chain or not isinstance(col, Col):
+    if not chain:
         return col
+    if not isinstance(col, Col):
+        return transform(col, lambda e: _through(statement, chain, e) if isinstance(e, Col) else None)
     top = chain[-1]
     known = top.outer.get(col.id)
     if known is None:
@@ -788,6 +839,7 @@ _HANDLERS: dict[type, Callable[[ExprBinder, Any], Bound]] = {
     ast.Star: ExprBinder._star_value,
     ast.FieldSelect: ExprBinder._field,
     ast.Default: ExprBinder._default,
+    WithPart: ExprBinder._with_part,
     ast.NamedArg: ExprBinder._named_argument,
     ast.Slice: ExprBinder._subscript,
     ast.Param: ExprBinder._param,

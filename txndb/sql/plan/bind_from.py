@@ -10,8 +10,10 @@ from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder
+from txndb.sql.plan.calls import routine_in_from
 from txndb.sql.plan.coerce import unify
-from txndb.sql.plan.expr import Bound, Coalesce, Col, Const
+from txndb.sql.plan.expr import Bound, Coalesce, Col, Const, SetCall
+from txndb.sql.plan.fields import spread_rows
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.logical import (
     Apply,
@@ -296,8 +298,11 @@ def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral:
     name = call.name if isinstance(call, ast.SqlValueFunction) else call.name[-1]
     alias = item.alias.name if item.alias else name
     exprs = binder.exprs(lateral or scope.beside(), "functions in FROM")
-    if isinstance(call, ast.SqlValueFunction) or not fns.is_set_returning(st, name, len(call.args)):
-        value = exprs.bind_known(call)
+    own, output = routine_in_from(exprs, item) or (None, "")
+    if isinstance(call, ast.SqlValueFunction) or not (
+        isinstance(own, SetCall) if own else fns.is_set_returning(st, name, len(call.args))
+    ):
+        value = own or exprs.bind_known(call)
         made = [value, Const(INT8, 1)][: 1 + item.ordinality]
         titles = [name, "ordinality"]
         cols = [st.new_col(e.type, n) for e, n in zip(made, titles, strict=False)]
@@ -305,7 +310,9 @@ def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral:
         names = [alias]
     else:
         calls = fns.lockstep_calls(call, item.beside)
-        if item.definitions:
+        if isinstance(own, SetCall):
+            bound = [(own.maker, own.args, list(own.results))]
+        elif item.definitions:
             bound = [fns.defined_rows(st, calls[0], [exprs.bind(a) for a in calls[0].args], item.definitions)]
         else:
             bound = [fns.bind_set(st, c, [exprs.bind(a) for a in c.args], item.pos) for c in calls]
@@ -327,6 +334,8 @@ def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral:
             )
     if item.ordinality:
         names.append("ordinality")
+    if own or not item.definitions:
+        plan, names = spread_rows(st, plan, [output or names[0], *names[1:]])
     _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
     if len(names) - item.ordinality == 1 and not any(c.name == alias for c in scope.columns):
         # the row of a function that returns single values is the value

@@ -32,6 +32,7 @@ from txndb.sql.plan.expr import (
     place_of,
     transform,
 )
+from txndb.sql.plan.fields import all_fields
 from txndb.sql.plan.grouping import group
 from txndb.sql.plan.groupingsets import grouping_sets
 from txndb.sql.plan.logical import (
@@ -51,7 +52,7 @@ from txndb.sql.plan.logical import (
     transform_up,
 )
 from txndb.sql.plan.scope import Scope, Statement
-from txndb.sql.plan.sets import add_sets, contains_set, field_of
+from txndb.sql.plan.sets import add_sets, contains_set
 from txndb.sql.plan.views import star_text
 from txndb.sql.plan.windows import add_windows, named_windows
 from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType
@@ -451,11 +452,10 @@ class SelectBinder:
     def _fields(self, node: ast.FieldSelect) -> list[_Target]:
         """`(row).*`."""
         row = self.exprs.bind(node.base)
-        if not row.type.fields:
+        if not row.type.fields and row.type.category != "C":
             message = f"type {type_display(row.type)} is not composite"
             raise sql_error("42809", message, position=node.base.pos)
-        fields = [(name, field_of(row, name)) for name, _ in row.type.fields]
-        return [_Target(name, field, node) for name, field in fields if field is not None]
+        return [_Target(name, field, node) for name, field in all_fields(self.st, row)]
 
     def _star(self, star: ast.Star) -> list[_Target]:
         if len(star.qualifier) > 1 and not self.st.has_schema(star.qualifier[-2]):

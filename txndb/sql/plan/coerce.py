@@ -11,9 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Bound, Call, Const, MakeArray, Param, Untyped
+from txndb.sql.plan.fields import all_fields, unless_null
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types import format_text, parse_text
 from txndb.sql.types.casts import Cast, Context, can_coerce, cannot_cast, find_cast
@@ -28,6 +30,7 @@ from txndb.sql.types.core import (
     is_type_name,
     lookup_type,
     type_by_oid,
+    type_owner,
 )
 from txndb.sql.types.datetime.interval import fields_typmod
 from txndb.sql.types.functions import resolve
@@ -56,7 +59,9 @@ def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, positio
         done = _coerce_unknown(st, expr, target, context, position)
         if done is not None:
             return done
-    if isinstance(expr, MakeArray) and target.element and expr.type.oid != RECORD.oid:
+    if target.category == "C" and source.oid == RECORD.oid:
+        return _as_composite(st, expr, target, context, position)
+    if isinstance(expr, MakeArray) and target.element and source.kind != "record":
         element = element_of(target)
         assert element is not None
         inner = (
@@ -73,6 +78,33 @@ def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, positio
             target, parse_text(target, expr.value, st.context), st.context
         )
     return apply_cast(expr, target, found)
+
+
+def _as_composite(st: Statement, row: Bound, target: SqlType, context: str, position: int) -> Bound:
+    """A row value of no named type, field by field."""
+    wanted = fields_of(st.catalog, target)
+
+    def refused(detail: str) -> SqlError:
+        return sql_error("42846", f"cannot cast type record to {target}", detail=detail, position=position)
+
+    def field(value: Bound, type_: SqlType) -> Bound:
+        if isinstance(value, Const | Param) and value.type.oid == TEXT.oid:
+            value = coerce(st, value, type_.base, "e")  # ROW made text of what had no type
+        if (
+            type_.category != "C"
+            and find_cast(value.type, type_, _CONTEXTS[context]) is None
+            and not type_.element
+        ):
+            raise refused(f"Cannot cast type {value.type.base} to {type_.base}.")
+        return coerce(st, value, type_, context, position=position)
+
+    def made(given: Bound) -> Bound:
+        pairs = zip(all_fields(st, given), wanted, strict=True)
+        return MakeArray(target, tuple(field(v, t) for (_, v), (_, t) in pairs), tuple(n for n, _ in wanted))
+
+    if len(row.type.fields) != len(wanted):
+        raise refused(f"Input has too {'few' if len(row.type.fields) < len(wanted) else 'many'} columns.")
+    return made(row) if isinstance(row, MakeArray) else unless_null(row, made)
 
 
 def _no_cast(source: SqlType, target: SqlType, context: str, position: int) -> Exception:
@@ -205,8 +237,8 @@ def resolve_type_name(st: Statement, name: ast.TypeName) -> SqlType:
         if modifiers:
             message = f'type modifier is not allowed for type "{name.name}"'
             raise sql_error("42601", message, position=name.pos)
-        return type_by_oid(stored + bool(name.array_dims))
-    if len(name.parts) > 1 and name.parts[0] == "public":
+        return array_of(stored.base).with_typmod(stored.typmod) if name.array_dims else stored
+    if len(name.parts) > 1 and st.catalog.schema(name.parts[0], st.info.database_id) is not None:
         raise sql_error("42704", f'type "{".".join(name.parts)}" does not exist', position=name.pos)
     if len(name.parts) > 1 and name.parts[0] != "pg_catalog":
         raise sql_error("3F000", f'schema "{name.parts[0]}" does not exist', position=name.pos)
@@ -219,18 +251,26 @@ def resolve_type_name(st: Statement, name: ast.TypeName) -> SqlType:
     return array_of(found.base).with_typmod(found.typmod) if name.array_dims else found
 
 
-def _stored_type(st: Statement, name: ast.TypeName) -> int | None:
-    """The oid of a user's type; the system's come first."""
+def _stored_type(st: Statement, name: ast.TypeName) -> SqlType | None:
+    """A user's type, or the one below a domain; the system's come first."""
     if name.parts[0] == "pg_catalog" or (len(name.parts) == 1 and is_type_name(name.name)):
         return None
     catalog, info = st.catalog, st.info
-    for schema in (name.parts[-2],) if len(name.parts) > 1 else info.search_path:
+    for schema in st.schemas_of(name.parts, name.pos):
         found = catalog.schema(schema, info.database_id)
         stored = catalog.type(info.database_id, name.name, found.id) if found is not None else None
         if stored is not None:
-            if stored.base_oid:
-                raise FeatureNotSupportedError("a domain is not supported here", position=name.pos)
-            return stored.oid
+            st.names(stored.id, name)
+            type_ = type_by_oid(stored.base_oid or stored.oid).with_typmod(stored.typmod)
+            if name.array_dims and type_.element:
+                raise FeatureNotSupportedError(
+                    "arrays of domains over arrays are not supported", position=name.pos
+                )
+            return type_
+        rows = find_row_type(catalog, info, (schema, name.name))
+        if rows is not None:
+            st.names(type_owner(rows.oid), name)
+            return rows
     return None
 
 
@@ -239,3 +279,14 @@ def retyped(st: Statement, expr: Bound) -> Bound:
     if isinstance(expr, Param) and expr.type.oid == UNKNOWN.oid and expr.index < len(st.param_types):
         return Param(st.param_types[expr.index] or expr.type, expr.index)
     return expr
+
+
+def coerce_anyhow(st: Statement, expr: Bound, target: SqlType) -> Bound:
+    """As PL/pgSQL assigns: by the cast for assignments, or else through the value's text."""
+    source = expr.type
+    if not can_coerce(source.oid, target.oid) and find_cast(source, target, "assignment") is None:
+        text = Call(
+            TEXT, "output", (expr,), lambda ctx, v: format_text(source, v, ctx), None, True, "s", "session"
+        )
+        expr = coerce(st, text, target.base, "e")
+    return coerce(st, expr, target, "a")

@@ -146,6 +146,7 @@ _HANDLERS: dict[type, Callable[[Any], str]] = {
     ast.SqlValueFunction: _value_function,
     ast.Subscript: lambda n: f"{_accessed(n.base)}[{deparse(n.index)}]",
     ast.Slice: _slice,
+    ast.NamedArg: lambda n: f"{_name(n.name)} => {deparse(n.value)}",
     ast.FieldSelect: lambda n: f"({deparse(n.base)}).{_name(n.field)}",
     ast.ArrayExpr: lambda n: "ARRAY[" + ", ".join(deparse(i) for i in n.items) + "]",
     ast.RowExpr: lambda n: "ROW(" + ", ".join(deparse(i) for i in n.items) + ")",

@@ -11,11 +11,13 @@ from typing import Any, Protocol
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import TypeDesc
+from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Col, Let, Operand, transform
+from txndb.sql.plan.expr import Bound, Call, Col, Each, Let, Operand, transform
+from txndb.sql.plan.fields import all_fields, unless_null
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.scope import Scope, Statement
-from txndb.sql.types.core import SqlType, is_type_name, type_by_oid
+from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, is_type_name, type_by_oid
 
 VALUE = "value"
 
@@ -27,11 +29,11 @@ class Binder(Protocol):
         """Bind a boolean."""
 
 
-def find_domain(st: Statement, parts: Sequence[str]) -> TypeDesc | None:
+def find_domain(st: Statement, parts: Sequence[str], position: int = 1) -> TypeDesc | None:
     """The domain of that name, if it is one's."""
     if len(parts) == 1 and is_type_name(parts[0]):
         return None
-    for schema in (parts[-2],) if len(parts) > 1 else st.info.search_path:
+    for schema in st.schemas_of(parts, position):
         found = st.catalog.schema(schema, st.info.database_id)
         stored = st.catalog.type(st.info.database_id, parts[-1], found.id) if found is not None else None
         if stored is not None:
@@ -55,6 +57,32 @@ def bind_check(
     return transform(condition, lambda e: value if isinstance(e, Col) and e.id == column.id else None)
 
 
+def constrained(st: Statement, value: Bound, domain_id: int, binder: Callable[[Scope], Binder]) -> Bound:
+    """The value, which fails where it breaks a domain's constraints: that given, of it or of its elements, or one of
+    its fields."""
+    if not domain_id and value.type.oid < ROW_TYPES:
+        return value
+    domain = st.catalog.by_id(domain_id) if domain_id else None
+    element = element_of(value.type)
+    if isinstance(domain, TypeDesc) and (element is None or base_type(domain).element):
+        return checked(st, constrained(st, value, domain.domain_id, binder), domain, binder)
+    operand = Operand(element or value.type)
+    if element is not None:
+        test = constrained(st, operand, domain_id, binder)
+        return value if test is operand else Each(value.type, value, test)
+    fields = zip(all_fields(st, operand), attributes_of(st.catalog, value.type.oid), strict=True)
+    tests = [
+        test for (_, field), c in fields if (test := constrained(st, field, c.domain_id, binder)) is not field
+    ]
+    if not tests:
+        return value
+    return unless_null(value, lambda row: Call(row.type, "domains", (row, *tests), _first, None, False, "s"))
+
+
+def _first(value: Any, *_: Any) -> Any:
+    return value
+
+
 def checked(st: Statement, value: Bound, domain: TypeDesc, binder: Callable[[Scope], Binder]) -> Bound:
     """The value, which fails where it breaks the domain's constraints."""
     if not (domain.not_null or domain.checks):
@@ -72,7 +100,7 @@ def checked(st: Statement, value: Bound, domain: TypeDesc, binder: Callable[[Sco
         for name, result in zip(names, results, strict=True):
             if result is False:
                 message = f'value for domain {domain.name} violates check constraint "{name}"'
-                raise sql_error("23514", message)
+                raise sql_error("23514", message, datatype=domain.name, constraint=name)
         return given
 
     call = Call(value.type, f"domain {domain.id}", (operand, *conditions), test, None, False, "s")

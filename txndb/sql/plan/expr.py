@@ -236,6 +236,13 @@ class Let(Bound, frozen=True):
         return Let(self.type, *children)
 
 
+class Each(Let, frozen=True):
+    """The array `value`, after `body` was evaluated with each of its elements as `Operand`: for its errors."""
+
+    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+        return Each(self.type, *children)
+
+
 class Operand(Bound, frozen=True):
     """The value of the innermost `Let` around it."""
 

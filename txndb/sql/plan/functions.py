@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -188,11 +189,23 @@ def make_function(
     )
 
 
+def served(context: Any, need: FeatureNotSupportedError, again: Callable[[], Any]) -> Any:
+    """The value of a function that has to wait for numbers or a lock. Among users' functions it waits in place, for
+    they must not be evaluated anew with their batch; elsewhere `need` is raised."""
+    routines = context.routines
+    if routines is None:
+        raise need
+    return routines.served(need, again)
+
+
 def _catalog_call(st: Statement, name: str, args: list[Bound], found: Any) -> Bound:
     fn = found.fn
 
     def with_session(context: Any, *values: Any) -> Any:
-        return fn(context.session, *values)
+        try:
+            return fn(context.session, *values)
+        except FeatureNotSupportedError as need:
+            return served(context, need, partial(fn, context.session, *values))
 
     coerced = []
     for arg, oid in zip(args, found.arg_oids, strict=True):

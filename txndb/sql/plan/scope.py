@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.rowtypes import schemas_for
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.parse import ast
@@ -74,6 +76,14 @@ class Statement:
         """Common tables that nothing named so far, with what each may see."""
         self.relations: dict[int, None] = {}
         """What of the catalogue is read, by id."""
+        self.mentions: list[tuple[int, ast.Node]] | None = None
+        """While a kept text is looked through: the id of each object that it names, and the name."""
+        self.variables: Any = None
+        """In a function: what names mean beside columns (`variables.Variables`)."""
+        self.calls = False
+        """Whether an expression waits in its midst: for a user's function, or a subquery (`exec.bridge`)."""
+        self.may_write = False
+        """Whether it calls a volatile function of a user's."""
         self.stars: dict[int, str] | None = None
         """While a view is defined: by its position, what each star stands for."""
         self.is_top = True
@@ -98,6 +108,18 @@ class Statement:
         self._columns += 1
         return Col(type_, self._columns, name, nullable)
 
+    def names(self, object_id: int, name: ast.Node) -> None:
+        """Note that the statement names a relation, function or type."""
+        self.relations[object_id] = None
+        if self.mentions is not None and name.pos:
+            self.mentions.append((object_id, name))
+
+    def schemas_of(self, parts: Sequence[str], position: int) -> tuple[str, ...]:
+        """Where a function or type is looked for. A kept expression, which has no positions, names every schema but
+        public, and so means the same to all sessions."""
+        path = schemas_for(self.info, parts)
+        return path if position or len(parts) > 1 else ("public", *path)
+
     def new_outer(self) -> int:
         """A parameter for a column of an enclosing query."""
         self.outer_count += 1
@@ -105,7 +127,11 @@ class Statement:
 
     def param(self, index: int, position: int = 0) -> Param:
         """The client's parameter `$index` (from 1); 42P02 where the client gives none."""
-        if index < 1 or index <= self.absent_params:
+        if (
+            index < 1
+            or index <= self.absent_params
+            or (self.variables is not None and index > self.variables.numbered)
+        ):
             raise sql_error("42P02", f"there is no parameter ${index}", position=position)
         while len(self.param_types) < index:
             self.param_types.append(None)
@@ -154,7 +180,7 @@ class Statement:
                 continue
             relation = self.catalog.relation(self.info.database_id, name.name, found.id)
             if relation is not None:
-                self.relations[relation.id] = None
+                self.names(relation.id, name)
                 return relation
         raise sql_error("42P01", f'relation "{name}" does not exist', position=name.pos)
 

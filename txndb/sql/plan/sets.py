@@ -8,14 +8,12 @@ window functions, those of GROUP BY before it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import itemgetter
 
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.plan.expr import (
     Bound,
-    Call,
     Case,
     Coalesce,
     Col,
@@ -37,16 +35,6 @@ def call_of(maker: str, args: tuple[Bound, ...], results: Results, position: int
     """A call as a value: that of its only column, or a row of all."""
     type_ = results[0][0] if len(results) == 1 else row_type(results)
     return SetCall(type_, maker, args, tuple(results), position)
-
-
-def field_of(row: Bound, name: str) -> Bound | None:
-    """A row value's field; None if it has none of that name."""
-    for at, (known, type_) in enumerate(row.type.fields):
-        if known == name and isinstance(row, MakeArray):
-            return row.items[at]
-        if known == name:
-            return Call(type_, "field", (row,), itemgetter(at), None, True)
-    return None
 
 
 def contains_set(expr: Bound) -> bool:

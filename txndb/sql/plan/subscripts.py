@@ -7,16 +7,20 @@ array is NULL, and beside a slice every single subscript `n` means `1:n`.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Protocol
 
 from txndb.errors import sql_error
+from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.parse import ast
 from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.expr import Bound, Call, Const, Subscript
+from txndb.sql.plan.fields import field_at, place_of_field, with_field
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.core import INT4, TEXT, SqlType, element_of, type_by_oid
 from txndb.sql.types.functions import arrays
 from txndb.sql.types.json import access
+from txndb.sql.types.nested.records import class_of
 
 JSONB = type_by_oid(3802)
 
@@ -92,10 +96,10 @@ def _call(
     return Call(type_, name, tuple(args), fn, None, strict)
 
 
-def bind_access(binder: ExprBinder, node: Place) -> Bound:
+def bind_access(binder: ExprBinder, node: Place, base: Bound | None = None) -> Bound:
     """The value of an element, a slice or a part of JSONB."""
     inner, places = _places(node)
-    base = binder.bind(inner)
+    base = base or binder.bind(inner)
     if base.type.oid == JSONB.oid:
         return _call(JSONB, "jsonb_subscript", [base, *_keys(binder, places)], access.subscripted)
     element = element_of(base.type)
@@ -137,3 +141,35 @@ def bind_assignment(
     return _call(
         column, "array_element_assign", [old, value(element), *indexes], arrays.set_element, strict=False
     )
+
+
+def root_of(target: ast.Expr) -> ast.Expr:
+    """What elements and fields are taken of."""
+    while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):
+        target = target.base
+    return target
+
+
+def with_part(binder: ExprBinder, target: ast.Expr, old: Bound, value: Callable[[SqlType], Bound]) -> Bound:
+    """What `old` is after an assignment to `target`: elements and fields of it, at any depth."""
+    steps: list[Place | ast.FieldSelect] = []
+    while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):
+        steps.insert(0, target)
+        target = target.base if isinstance(target, ast.FieldSelect) else _places(target)[0]
+
+    def changed(whole: Bound, depth: int) -> Bound:
+        step, last = steps[depth], depth == len(steps) - 1
+        if not isinstance(step, ast.FieldSelect):
+            part = value if last else lambda _: changed(bind_access(binder, step, whole), depth + 1)
+            return bind_assignment(binder, step, whole.type, whole, part)
+        if whole.type.kind != "record":
+            message = (
+                f'cannot assign to field "{step.field}" because type {whole.type} is not a composite type'
+            )
+            raise sql_error("42804", message, position=step.pos)
+        at, type_ = place_of_field(binder.st, whole.type, step.field, step.pos)
+        field = value(type_) if last else changed(field_at(whole, at, type_), depth + 1)
+        fn = partial(with_field, class_of(fields_of(binder.st.catalog, whole.type)), at)
+        return _call(whole.type, f"field_assign {at}", [whole, field], fn, strict=False)
+
+    return changed(old, 0)

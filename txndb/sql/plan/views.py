@@ -7,6 +7,8 @@ made. So it gives the same columns whatever is added to its tables, and whoever 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final, Protocol
 
@@ -32,7 +34,8 @@ class QueryBinder(Protocol):
 
 
 @lru_cache(maxsize=1024)
-def _parsed(text: str) -> ast.Query:
+def query_of_view(text: str) -> ast.Query:
+    """The syntax of a view's text."""
     query = parse_one(text)
     assert isinstance(query, ast.Query)
     return query
@@ -41,16 +44,23 @@ def _parsed(text: str) -> ast.Query:
 def bind_view(binder: QueryBinder, view: ViewDesc) -> Logical:
     """The view's rows."""
     st = binder.st
-    saved = st.ctes, st.info
+    with inside_view(st, view):
+        return binder.bind_query(query_of_view(view.query), Scope())[0]
+
+
+@contextmanager
+def inside_view(st: Statement, view: ViewDesc) -> Iterator[None]:
+    """Names mean what they meant to who made the view."""
+    saved = st.ctes, st.info, st.variables, st.mentions, st.stars
     st.ctes, st.info = [], msgspec.structs.replace(st.info, search_path=view.search_path)
+    st.variables = st.mentions = st.stars = None
     try:
-        plan, _ = binder.bind_query(_parsed(view.query), Scope())
+        yield
     except TxndbError as error:
         error.position = 0  # it is in nobody's statement
         raise
     finally:
-        st.ctes, st.info = saved
-    return plan
+        st.ctes, st.info, st.variables, st.mentions, st.stars = saved
 
 
 def star_text(columns: list[ScopeColumn]) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from txndb.encoding.values import with_bounds
@@ -16,7 +17,7 @@ from txndb.errors import sql_error
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     RANGE_ELEMENTS,
-    RECORD,
+    USER_TYPES,
     SqlType,
     element_of,
     find_type,
@@ -27,7 +28,7 @@ from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.nested import ranges
-from txndb.sql.types.nested.records import field_types
+from txndb.sql.types.nested.records import Record, class_of, field_types
 from txndb.sql.types.numeric.decimals import (
     DIGITS_BEFORE_POINT_MAX,
     INFINITY,
@@ -252,8 +253,8 @@ def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Enc
         return str.encode
     if sql_type.kind == "int":
         return _UINT4.pack  # oid, xid and the reg* types
-    if sql_type.oid == RECORD.oid:
-        return _encode_record
+    if sql_type.kind == "record":
+        return partial(_encode_record, ctx)
     element = element_of(sql_type)
     if element is not None:
         encode_element = binary_encoder(element, ctx)
@@ -271,6 +272,8 @@ def binary_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Dec
 
 
 def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
+    if sql_type.category == "C":
+        return partial(_decode_record, sql_type.oid, ctx)
     if sql_type.category == "E":
         return text_decoder(sql_type, ctx)
     found = _DECODERS.get(sql_type.oid)
@@ -323,7 +326,26 @@ def _decode_range(oid: int, data: bytes, decode: Decoder) -> str:
     return ranges.make(oid, lower, upper, bool(flags & _LOWER_INCLUDED), bool(flags & _UPPER_INCLUDED))
 
 
-def _encode_record(value: tuple[Any, ...]) -> bytes:
+def _decode_record(oid: int, ctx: EvalContext, data: bytes) -> Record:
+    assert ctx.names is not None  # see `reads_names`
+    made = class_of(ctx.names.fields(oid))
+    if data[:4] != _INT4.pack(len(made.types)):
+        raise sql_error("42804", f"wrong number of columns, expected {len(made.types)}")
+    values, at = [], 4
+    for type_ in made.types:
+        given, size = struct.unpack(">Ii", bytes(data[at : at + 8]).ljust(8))
+        start, at = at + 8, at + 8 + max(size, 0)
+        if size < -1 or at > len(data):
+            raise sql_error("22P03", "insufficient data left in message")
+        if given != type_.oid and max(given, type_.oid) < USER_TYPES:
+            raise sql_error("42804", f"binary data has type {given} instead of expected {type_.oid}")
+        values.append(None if size < 0 else binary_decoder(type_, ctx)(data[start:at]))
+    if at != len(data):
+        raise sql_error("22P03", "incorrect binary data format")
+    return made(values)
+
+
+def _encode_record(ctx: EvalContext, value: tuple[Any, ...]) -> bytes:
     """The count of fields, then each one's type and bytes."""
     parts = [_INT4.pack(len(value))]
     for item, type_ in zip(value, field_types(value), strict=True):
@@ -331,7 +353,7 @@ def _encode_record(value: tuple[Any, ...]) -> bytes:
         if item is None:
             parts.append(b"\xff\xff\xff\xff")
         else:
-            data = binary_encoder(type_)(item)
+            data = binary_encoder(type_, ctx)(item)
             parts += (_INT4.pack(len(data)), data)
     return b"".join(parts)
 

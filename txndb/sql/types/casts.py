@@ -20,7 +20,9 @@ from txndb.errors import sql_error
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     RANGE_ELEMENTS,
+    RECORD,
     REG_OIDS,
+    ROW_TYPES,
     UNKNOWN,
     USER_TYPES,
     SqlType,
@@ -271,6 +273,8 @@ def _base_cast(source: SqlType, target: SqlType, context: Context) -> Cast | Non
         return Cast()
     if source.oid == UNKNOWN.oid:
         return _input_cast(target)
+    if source.category == "C" and target.oid == RECORD.oid:
+        return Cast()
     row = _TABLE.get((source.oid, target.oid))
     if row is not None and _RANK[row[0]] <= _RANK[context]:
         return Cast(row[1], row[2], row[3], "s" if row[3] else "i")
@@ -358,7 +362,9 @@ def can_coerce(source_oid: int, target_oid: int) -> bool:
     if target_oid in (2276, 2283, 5077):
         return True
     if target_oid == 3500:
-        return source_oid >= USER_TYPES and source_oid % 2 == 0
+        return USER_TYPES <= source_oid < ROW_TYPES and source_oid % 2 == 0
+    if source_oid == RECORD.oid and target_oid >= ROW_TYPES:
+        return target_oid % 2 == 0  # field by field, which the binder does
     source, target = find_type(source_oid), find_type(target_oid)
     if source is None or target is None:
         return False

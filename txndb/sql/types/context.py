@@ -8,7 +8,7 @@ Invariant: times are microseconds since 2000-01-01 00:00 UTC (the representation
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import Any, Protocol
 
 from txndb.errors import InternalError
 from txndb.sql.types.zones import UTC, Zone
@@ -22,6 +22,9 @@ class Names(Protocol):
 
     def name_of(self, kind: str, oid: int) -> str | None:
         """The name of an OID, quoted and qualified where needed; None when it is unknown."""
+
+    def fields(self, oid: int) -> tuple[tuple[str, Any], ...]:
+        """The names and types of a composite type's attributes."""
 
     def enum_number(self, oid: int, label: str) -> int:
         """The value of an enumerated type that a label means; 22P02 for none."""
@@ -55,6 +58,7 @@ class EvalContext:
         "names",
         "random",
         "random_bytes",
+        "routines",
         "schema",
         "session",
         "statement_time_us",
@@ -91,6 +95,8 @@ class EvalContext:
         self.database = database
         self.schema = schema
         self.session = session
+        self.routines: Any = None
+        """What runs the functions that users made (`session.routines`)."""
 
     def now_us(self) -> int:
         """The start of the transaction: what now() and 'now' give."""

@@ -94,6 +94,7 @@ _SCALARS: Final = (
     (1184, "timestamptz", "int", 8, "D", True, 1185),
     (1186, "interval", "interval", 16, "T", True, 1187),
     (1700, "numeric", "decimal", -1, "N", False, 1231),
+    (1790, "refcursor", "str", -1, "U", False, 2201),
     (2202, "regprocedure", "int", 4, "N", False, 2207),
     (2203, "regoper", "int", 4, "N", False, 2208),
     (2204, "regoperator", "int", 4, "N", False, 2209),
@@ -145,7 +146,14 @@ _BY_OID: Final = _build_registry()
 
 USER_TYPES: Final = 1 << 30
 """From here on lie the oids of types that users made: even ones of enumerated types, the next odd one of its arrays."""
+ROW_TYPES: Final = USER_TYPES + (1 << 29)
+"""From here on, likewise, those of composite types and of the rows of tables."""
 _USER_NAMES: Final[dict[int, str]] = {}
+
+
+def type_owner(oid: int) -> int:
+    """The id of the type, table or view that the oid of a user's type, or of its arrays, is made of."""
+    return (oid - (ROW_TYPES if oid >= ROW_TYPES else USER_TYPES)) // 2
 
 
 def name_user_type(oid: int, name: str) -> None:
@@ -159,6 +167,8 @@ def name_user_type(oid: int, name: str) -> None:
 def _user_type(oid: int) -> SqlType:
     if oid % 2:
         return SqlType(oid, "enum[]", "array", -1, -1, "A", False, oid - 1, 0)
+    if oid >= ROW_TYPES:
+        return SqlType(oid, "composite", "record", -1, -1, "C", False, 0, oid + 1)
     return SqlType(oid, "enum", "int", -1, 4, "E", False, 0, oid + 1)
 
 
@@ -195,6 +205,7 @@ CSTRING: Final = _BY_OID[2275]
 ANY: Final = _BY_OID[2276]
 ANYARRAY: Final = _BY_OID[2277]
 VOID: Final = _BY_OID[2278]
+TRIGGER: Final = _BY_OID[2279]
 ANYELEMENT: Final = _BY_OID[2283]
 ANYNONARRAY: Final = _BY_OID[2776]
 UUID: Final = _BY_OID[2950]

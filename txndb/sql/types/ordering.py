@@ -75,6 +75,8 @@ def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
     """The kind and the form in which values stand in keys; None: they do themselves, under their own kind."""
     if sql_type.kind == "interval":
         return "uuid", interval.key_form
+    if sql_type.kind == "record":
+        return "bytes", _record_form
     if sql_type.oid == 1042:
         return "str", strip_blanks
     if sql_type.kind == "array":
@@ -102,6 +104,14 @@ def _array_form(element: SqlType) -> Form:
         return b"".join(parts) + b"\x02" + encode_key(("int",) * len(shaped), shaped)
 
     return key
+
+
+def _record_form(value: tuple[Any, ...]) -> bytes:
+    parts = []
+    for item, type_ in zip(value, field_types(value), strict=True):
+        kind, form = key_form(type_) or (type_.kind, None)
+        parts.append(encode_key((kind,), (item if item is None or form is None else form(item),)))
+    return b"".join(parts)
 
 
 def _not_nan(value: Any) -> Any:

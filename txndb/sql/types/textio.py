@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
@@ -18,8 +19,8 @@ from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     NAME_BYTES_MAX,
     RANGE_ELEMENTS,
-    RECORD,
     REG_OIDS,
+    TEXT,
     SqlType,
     find_type,
     format_type,
@@ -36,7 +37,7 @@ from txndb.sql.types.nested.arraytext import (
     parse_vector,
 )
 from txndb.sql.types.nested.ranges import format_range, parse_range
-from txndb.sql.types.nested.records import field_types
+from txndb.sql.types.nested.records import Record, class_of, field_types, split_record
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.typmods import typmod_applier
 
@@ -307,7 +308,18 @@ def text_parser(sql_type: SqlType) -> Parser:
     return lambda text, ctx: apply(base(text, ctx))
 
 
+def _parse_composite(oid: int, text: str, ctx: EvalContext) -> Record:
+    assert ctx.names is not None  # see `reads_names`
+    made = class_of(ctx.names.fields(oid))
+    given = zip(made.types, split_record(text, len(made.types)), strict=True)
+    return made(None if item is None else text_parser(type_)(item, ctx) for type_, item in given)
+
+
 def _base_parser(sql_type: SqlType) -> Parser:
+    if sql_type.category == "C":
+        return partial(_parse_composite, sql_type.oid)
+    if sql_type.name == "refcursor":
+        return _PARSERS[TEXT.oid]
     found = _PARSERS.get(sql_type.oid)
     if found is not None:
         return found
@@ -411,7 +423,7 @@ def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> For
         return found
     if sql_type.oid == 1184:
         return lambda value: calendar.format_timestamptz(value, ctx.zone)
-    if sql_type.oid == RECORD.oid:
+    if sql_type.kind == "record":
         return lambda value: format_record(_field_texts(value, ctx))
     if sql_type.oid in REG_OIDS:
         return _reg_formatter(sql_type, ctx)

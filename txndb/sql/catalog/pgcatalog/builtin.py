@@ -17,7 +17,7 @@ from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TypeDesc
 from txndb.sql.catalog.names import PG_CATALOG_OID
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.types.casts import all_casts
-from txndb.sql.types.core import RANGE_ELEMENTS, RECORD, USER_TYPES, all_types, type_by_oid
+from txndb.sql.types.core import RANGE_ELEMENTS, RECORD, ROW_TYPES, USER_TYPES, all_types, type_by_oid
 from txndb.sql.types.functions.aggregates import all_aggregates
 from txndb.sql.types.functions.operatortable import OPERATORS
 from txndb.sql.types.functions.sets import SETS
@@ -90,6 +90,8 @@ class _Types(dict[int, TypeFacts]):
             raise KeyError(oid)
         if oid % 2:
             return TypeFacts(oid, "", -1, False, "b", "A", False, ",", "i", "x", 0, ())
+        if oid >= ROW_TYPES:
+            return TypeFacts(oid, "", -1, False, "c", "C", False, ",", "d", "x", 0, ())
         return TypeFacts(oid, "", 4, True, "e", "E", False, ",", "i", "p", 0, ())
 
 

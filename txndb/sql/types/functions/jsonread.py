@@ -10,6 +10,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType, element_of
 from txndb.sql.types.json.access import items, json_plain, members, must_be, opening
 from txndb.sql.types.json.text import canonical
+from txndb.sql.types.nested.records import Record, class_of
 from txndb.sql.types.textio import text_parser
 
 ROW_FUNCTIONS: Final = {
@@ -27,12 +28,39 @@ def read_value(sql_type: SqlType, text: str, ctx: EvalContext) -> Any:
         return None
     if sql_type.oid in (114, 3802):
         return text if sql_type.oid == 114 else canonical(text)
+    if sql_type.category == "C" and opening(text) != '"':
+        assert ctx.names is not None  # see `reads_names`
+        return populated("populate_composite", class_of(ctx.names.fields(sql_type.oid)), ctx, None, text)
     element = element_of(sql_type)
     if element is not None and opening(text) != '"':
         if opening(text) != "[":
             raise sql_error("22P02", "expected JSON array")
         return _read_array(element, text, ctx)
     return text_parser(sql_type)(json_plain(text) or "", ctx)
+
+
+def populated(
+    name: str, made: type[Record], ctx: EvalContext, base: Record | None, text: str | None
+) -> Record | None:
+    """json_populate_record: `base` with the fields that the object has."""
+    if text is None:
+        return base
+    must_be("{", text, f"call {name} on")
+    given = dict(members(text))
+    fields = zip(made.names, made.types, base or [None] * len(made.names), strict=True)
+    return made(
+        read_value(type_, given[field], ctx) if field in given else old for field, type_, old in fields
+    )
+
+
+def populated_rows(
+    name: str, made: type[Record], ctx: EvalContext, base: Record | None, text: str | None
+) -> list[tuple[Record | None]]:
+    """json_populate_recordset."""
+    if text is None:
+        return []
+    must_be("[", text, f"call {name} on")
+    return [(populated(name, made, ctx, base, item),) for item in items(text)]
 
 
 def _read_array(element: SqlType, text: str, ctx: EvalContext) -> list[Any]:

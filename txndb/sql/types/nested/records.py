@@ -7,11 +7,13 @@ made once. A record of another origin, a plain tuple, has texts and booleans onl
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
-from txndb.errors import sql_error
-from txndb.sql.types.core import TEXT, SqlType, format_type
+from txndb.errors import SqlError, sql_error
+from txndb.sql.types.core import TEXT, SqlType, format_type, row_type
 
 
 class Record(tuple[Any, ...]):
@@ -57,3 +59,47 @@ def check_similar(a: tuple[Any, ...], b: tuple[Any, ...]) -> None:
             raise sql_error("42804", f"cannot compare dissimilar column types {names} at record column {at}")
     if len(a) != len(b):
         raise sql_error("42804", "cannot compare record types with different numbers of columns")
+
+
+def class_of(fields: Sequence[tuple[str, SqlType]]) -> type[Record]:
+    """The class of records with these fields."""
+    return record_class(tuple(type_ for _, type_ in fields), tuple(name for name, _ in fields))
+
+
+def type_of_record(value: tuple[Any, ...]) -> SqlType:
+    """The type that says what the fields of this value are."""
+    return row_type(zip(field_types(value), field_names(value), strict=True))
+
+
+_FIELD: Final = re.compile(r'(?:[^"\\,)]|\\.|"(?:[^"\\]|\\.|"")*+")*+', re.DOTALL)
+_QUOTING: Final = re.compile(r'\\(.)|"((?:[^"\\]|\\.|"")*+)"', re.DOTALL)
+_IN_QUOTES: Final = re.compile(r'\\(.)|"(")', re.DOTALL)
+
+
+def _unquoted(found: re.Match[str]) -> str:
+    return found[1] or _IN_QUOTES.sub(r"\1\2", found[2])
+
+
+def split_record(text: str, count: int) -> list[str | None]:
+    """The texts of the `count` fields of a row value's text; 22P02."""
+
+    def malformed(detail: str) -> SqlError:
+        return sql_error("22P02", f'malformed record literal: "{text}"', detail=detail)
+
+    rest = text.strip()
+    if not rest.startswith("("):
+        raise malformed("Missing left parenthesis.")
+    fields: list[str | None] = []
+    at = 1
+    for number in range(count):
+        if number and rest[at] != ",":
+            raise malformed("Too few columns.")
+        found = _FIELD.match(rest, at + bool(number))
+        assert found is not None  # it matches nothing, too
+        at = found.end()
+        if rest[at : at + 1] not in (",", ")"):
+            raise malformed("Unexpected end of input.")
+        fields.append(_QUOTING.sub(_unquoted, found[0]) if found[0] else None)
+    if rest[at:] != ")":
+        raise malformed("Junk after right parenthesis." if rest.startswith(")", at) else "Too many columns.")
+    return fields

@@ -1,0 +1,77 @@
+"""Composite types: those of CREATE TYPE … AS (…), and the row types of tables and views.
+
+A `SqlType` of one is its oid alone; what its fields are is looked up here, and so noted (rule D9).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.types.core import ROW_TYPES, SqlType, format_type, name_user_type, type_by_oid, type_owner
+
+Fields = tuple[tuple[str, SqlType], ...]
+
+
+def row_type_of(owner: TableDesc | ViewDesc | TypeDesc) -> SqlType:
+    """The type of its rows."""
+    oid = ROW_TYPES + 2 * owner.id
+    name_user_type(oid, owner.name)
+    return type_by_oid(oid)
+
+
+def attributes_of(catalog: Catalog, oid: int) -> list[ColumnDesc]:
+    """The attributes of a composite type, or of the elements of an array of one."""
+    owner = catalog.by_id(type_owner(oid))
+    if not isinstance(owner, TableDesc | ViewDesc | TypeDesc):
+        raise sql_error("42704", f"type with OID {oid} does not exist")
+    name_user_type(oid - oid % 2, owner.name)
+    return [column for column in owner.columns if not column.hidden]
+
+
+def as_fields(columns: Iterable[ColumnDesc]) -> Fields:
+    """Their names and types."""
+    return tuple((c.name, type_by_oid(c.type_oid).with_typmod(c.typmod)) for c in columns)
+
+
+def fields_of(catalog: Catalog, type_: SqlType) -> Fields:
+    """The fields of a row value of that type; () where they are not known, or it is none."""
+    return as_fields(attributes_of(catalog, type_.oid)) if type_.category == "C" else type_.fields
+
+
+def stored_fields(catalog: Catalog, oid: int, within: tuple[int, ...] = ()) -> tuple[ColumnDesc, ...]:
+    """`ColumnDesc.fields` for a column of that type; 42P16 where it holds one of the types it is `within`."""
+    if oid < ROW_TYPES:
+        return ()
+    attributes = attributes_of(catalog, oid)
+    if type_owner(oid) in within:
+        raise sql_error(
+            "42P16", f"composite type {format_type(oid - oid % 2)} cannot be made a member of itself"
+        )
+    within = (*within, type_owner(oid))
+    return tuple(
+        ColumnDesc(
+            c.position, c.name, c.type_oid, c.typmod, fields=stored_fields(catalog, c.type_oid, within)
+        )
+        for c in attributes
+    )
+
+
+def find_row_type(catalog: Catalog, info: SessionInfo, parts: Sequence[str]) -> SqlType | None:
+    """The row type of the table or view of that name."""
+    for name in schemas_for(info, parts):
+        schema = catalog.schema(name, info.database_id)
+        found = catalog.relation(info.database_id, parts[-1], schema.id) if schema is not None else None
+        if isinstance(found, TableDesc | ViewDesc):
+            return row_type_of(found)
+    return None
+
+
+def schemas_for(info: SessionInfo, parts: Sequence[str]) -> tuple[str, ...]:
+    """Where a name is looked for."""
+    if len(parts) == 1:
+        return info.search_path
+    return (info.temporary if parts[-2] == "pg_temp" else parts[-2],)

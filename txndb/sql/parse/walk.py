@@ -1,0 +1,35 @@
+"""Walking and rebuilding syntax trees of any shape."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TypeVar, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.sql.parse import ast
+
+N = TypeVar("N")
+
+
+def nodes_in(tree: object) -> Iterator[ast.Node]:
+    """The nodes of a tree, or of a tuple of trees."""
+    stack = [tree]
+    while stack:
+        node = stack.pop()
+        if isinstance(node, tuple):
+            stack.extend(reversed(node))
+        elif isinstance(node, ast.Node):
+            yield node
+            stack.append(msgspec.structs.astuple(node))
+
+
+def rebuilt(tree: N, change: Callable[[ast.Node], ast.Node]) -> N:
+    """The tree with what `change` makes of each node, from the top down."""
+    if isinstance(tree, tuple):
+        return cast(N, tuple(rebuilt(item, change) for item in tree))
+    if not isinstance(tree, ast.Node):
+        return tree
+    node = change(tree)
+    return cast(N, replace(node, **{f: rebuilt(getattr(node, f), change) for f in node.__struct_fields__}))
