@@ -10,6 +10,7 @@ from typing import Final
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
 from txndb.sql.exec.ddl import backfill
+from txndb.sql.session.utilities import building
 from txndb.txn import commit
 
 SMALL: Final = (
@@ -18,6 +19,7 @@ SMALL: Final = (
     Variant(leaseholder, "RUN_MIN", 2),
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
+    Variant(building, "STEP_ROWS", 2),
 )
 PAGES: Final = (
     Variant(commit, "ENTRY_WRITES_MAX", 2),

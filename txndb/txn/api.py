@@ -147,9 +147,9 @@ class Txn(ReadView, Protocol):
     async def own(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in [start, end) with `ingest`; False where some members cannot do that."""
 
-    async def ingest(self, writes: Sequence[KeyValue], at: Timestamp | None = None) -> None:
+    async def ingest(self, writes: Sequence[KeyValue]) -> None:
         """Write at once, for good, in spans that are owned and that nobody else reads yet: a rollback leaves it there,
-        for whoever collects garbage. `at`: beneath whatever others have written there since that time."""
+        for whoever collects garbage."""
 
     def savepoint(self) -> int:
         """A mark in the write buffer."""

@@ -524,12 +524,11 @@ class Transaction(Reads):
             self._remember(descriptor, response.token, [(start, high)])
             start = high
 
-    async def ingest(self, writes: Sequence[KeyValue], at: Timestamp | None = None) -> None:
+    async def ingest(self, writes: Sequence[KeyValue]) -> None:
         """Write at once what nobody else can see. It commits above that (T5)."""
         self._must_live()
-        if at is None:
-            must_be_bounded(self._gateway)
-            at = self._gateway.clock.now() if self._gateway.version_in_use >= 3 else Timestamp(0)
+        must_be_bounded(self._gateway)
+        at = self._gateway.clock.now() if self._gateway.version_in_use >= 3 else Timestamp(0)
         deadline_us = self._sender.deadline_us()
         todo: list[api.Write] = list(writes)
         while todo:

@@ -65,6 +65,10 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     table's descriptor alone says how rows are stored."""
 
 
+INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gin": 2742, "brin": 3580}
+"""With their oids in pg_am."""
+
+
 class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """An index: key columns by position, in key order; ascending sorts NULL last, descending NULL first."""
 
@@ -88,6 +92,17 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     deferral: str = ""
     """Of a UNIQUE constraint that is DEFERRABLE: INITIALLY "i"mmediate or "d"eferred. Its entries are stored as those
     of an index that is not unique, for until the check there may be several; so `unique` is False."""
+    method: str = "btree"
+    """As it was asked for. A "gin" is inverted (`exec.inverted`); all others are stored alike."""
+    classes: tuple[str, ...] = ()
+    """Of an inverted one: each column's operator class."""
+    valid: bool = True
+    """False while it is built concurrently: writers keep it, and nobody relies on it."""
+
+    @property
+    def finds_by_key(self) -> bool:
+        """Whether rows can be looked up by the values of its columns."""
+        return self.valid and not self.classes
 
 
 class CheckDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -181,7 +196,7 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
         """The unique index over exactly these columns, which a foreign key to them needs."""
         wanted = set(positions)
         for index in (self.primary, *self.indexes) if self.has_primary_key else self.indexes:
-            if index.unique and index.where < 0 and set(index.columns) == wanted:
+            if index.unique and index.valid and index.where < 0 and set(index.columns) == wanted:
                 return index
         return None
 
@@ -245,8 +260,16 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
     triggers: tuple[TriggerDesc, ...] = ()
 
 
-EXTENSIONS: Final = {"pgcrypto": "1.3", "uuid-ossp": "1.1"}
+EXTENSIONS: Final = {"pgcrypto": "1.3", "uuid-ossp": "1.1", "citext": "1.6", "pg_trgm": "1.6"}
 """Those whose functions are built in, and PostgreSQL's versions of them."""
+
+
+class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a parameter is in new sessions of a database or role. `role_id`: in the database, for this role only."""
+
+    name: str
+    value: str
+    role_id: int = 0
 
 
 class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="database"):
@@ -257,6 +280,7 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     owner_id: int = ROOT_ROLE_ID
     comment: str = ""
     extensions: tuple[str, ...] = ()
+    settings: tuple[Setting, ...] = ()
 
 
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
@@ -276,6 +300,7 @@ class RoleDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="role"):
     id: int
     name: str
     superuser: bool = True
+    settings: tuple[Setting, ...] = ()
 
 
 class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):

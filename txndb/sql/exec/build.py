@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import msgspec
+
 from txndb.errors import InternalError
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.codegen import (
@@ -29,6 +31,7 @@ from txndb.sql.exec.operators.functionrows import function_rows, one_by_one
 from txndb.sql.exec.operators.join import HashJoin, LoopJoin
 from txndb.sql.exec.operators.recursion import Recursive, WorkingTable
 from txndb.sql.exec.operators.scan import BoundsCode, LookupJoin, PointScan, SpanScan, VirtualScan
+from txndb.sql.exec.operators.search import InvertedScan
 from txndb.sql.exec.operators.sort import Order, Sort
 from txndb.sql.exec.operators.window import Function, Window
 from txndb.sql.exec.program import make_program
@@ -79,6 +82,13 @@ class Builder:
 
     def _scan(self, node: ph.IndexScan) -> ops.Operator:
         table = table_codec(self.catalog, node.table)
+        if node.search is not None:
+            whole = self._scan(msgspec.structs.replace(node, search=None))
+            value, test = (
+                row_tuple(self.gen(), (node.search.value,)),
+                batch_filter(self.gen(node), node.filters),
+            )
+            return InvertedScan(table, node.search, value, test, Lock(node.lock), whole)
         index = table.index_codec(node.index.id)
         lock = self._lock(node)
         bounds = self.bounds(table, node, self.gen())

@@ -215,6 +215,7 @@ class Update:
         self.returning = _Returning(plan.returning, plan.input.layout, builder.param_count)
         assigned = frozenset(given) | {position for position, _ in plan.generated}
         keyed = {p for c in (self.codec.primary, *self.codec.secondary) for p in (*c.columns, *c.written)}
+        keyed.update(p for inverted in self.codec.inverted for p in inverted.written)
         self.in_place = not assigned & keyed
         """No index is touched: rows are rewritten where they are."""
 

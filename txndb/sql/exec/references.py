@@ -90,7 +90,7 @@ class Reference:
         """The child's index to find rows by their foreign key, and how many of its columns are given."""
         best: tuple[IndexCodec | None, int] = (None, 0)
         for index in (self.child.primary, *self.child.secondary) if self._alike else ():
-            if index.where >= 0:
+            if index.where >= 0 or not index.index.valid:
                 continue
             depth = 0
             while depth < len(index.columns) and index.columns[depth] in self.columns:

@@ -26,6 +26,7 @@ from txndb.sql import types
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.composites import with_composites
+from txndb.sql.exec.inverted import InvertedCodec
 from txndb.sql.plan.access import stored_positions
 from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.ordering import key_form
@@ -169,6 +170,7 @@ class TableCodec:
         "decode",
         "decode_page",
         "encode",
+        "inverted",
         "key_of",
         "kinds",
         "missing",
@@ -207,13 +209,16 @@ class TableCodec:
         )
         self.decode_page = page_decoder(kinds, self.decode)
         self.primary = IndexCodec(table, table.primary, kinds, self.pads, formed)
-        self.secondary = tuple(IndexCodec(table, index, kinds, self.pads, formed) for index in table.indexes)
+        self.secondary = tuple(
+            IndexCodec(table, index, kinds, self.pads, formed) for index in table.indexes if not index.classes
+        )
         encode = self.primary.encoder(len(table.primary.columns))
         normalize = self.primary.normalize if any(self.primary.pads) or self.primary.formed else None
         self.primary_key_of_values = (
             encode if normalize is None else (lambda values, e=encode, n=normalize: e(n(values)))
         )
         self.key_of = self.primary.unique_key
+        self.inverted = tuple(InvertedCodec(table, i, self.key_of) for i in table.indexes if i.classes)
 
     def entry(self, codec: IndexCodec, row: Sequence[Any]) -> tuple[bytes, bytes]:
         """A secondary index's (key, value) for a row."""

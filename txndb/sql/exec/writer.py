@@ -33,6 +33,8 @@ Write = tuple[bytes, bytes]
 
 CHANGED_AT_ONCE = 512
 """Rows that a statement changes before the node's other work has a turn."""
+INVERTED_AT_ONCE = 32
+"""The same where each row has many entries."""
 
 
 def size_check(key: bytes, value: bytes) -> None:
@@ -200,6 +202,10 @@ class RowWriter:
                 for key, value in entries[i]:
                     size_check(key, value)
                     txn.put(key, value)
+        if codec.inverted:
+            async for piece in in_turns(len(rows), INVERTED_AT_ONCE):
+                for i in piece:
+                    _put_terms(codec, txn, rows[i])
         self.tell(x, [], rows)
 
     async def _check_absent(
@@ -254,7 +260,7 @@ class RowWriter:
     async def delete(self, rows: Rows, x: ExecContext) -> None:
         """Rows with their index entries."""
         txn = txn_of(x)
-        async for piece in in_turns(len(rows)):
+        async for piece in in_turns(len(rows), _at_once(self.codec)):
             for i in piece:
                 delete_row(self.codec, txn, rows[i])
         self.tell(x, rows, [])
@@ -276,6 +282,17 @@ def write_row(codec: TableCodec, txn: Txn, row: Row) -> None:
     for key, value in writes:
         size_check(key, value)
         txn.put(key, value)
+    _put_terms(codec, txn, row)
+
+
+def _put_terms(codec: TableCodec, txn: Txn, row: Row) -> None:
+    for inverted in codec.inverted:
+        for key, value in inverted.keys(row).items():
+            txn.put(key, value)
+
+
+def _at_once(codec: TableCodec) -> int:
+    return INVERTED_AT_ONCE if codec.inverted else CHANGED_AT_ONCE
 
 
 def delete_row(codec: TableCodec, txn: Txn, row: Row) -> None:
@@ -284,6 +301,9 @@ def delete_row(codec: TableCodec, txn: Txn, row: Row) -> None:
     for index in codec.secondary:
         if index.holds(row):
             txn.delete(codec.entry(index, row)[0])
+    for inverted in codec.inverted:
+        for key in inverted.keys(row):
+            txn.delete(key)
 
 
 async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[range]:
@@ -300,7 +320,7 @@ async def replace_rows(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> Non
     moved = await _moved(codec, old, new)
     await _check_moves(codec, txn, old, new, moved)
     changes: list[tuple[tuple[bytes, ...], tuple[Write, ...]]] = []
-    async for piece in in_turns(len(new)):
+    async for piece in in_turns(len(new), _at_once(codec)):
         deletes: list[bytes] = []
         puts: list[Write] = []
         for i in piece:
@@ -340,6 +360,11 @@ def _replace(
         if had[0] != entry[0]:
             deletes.append(had[0])
         puts.append(entry)
+    for inverted in codec.inverted:
+        if not _untouched(before, after, inverted.written):
+            old, new = inverted.keys(before), inverted.keys(after)
+            deletes += [key for key in old if key not in new]
+            puts += [pair for pair in new.items() if pair[0] not in old]
 
 
 def _untouched(before: Row, after: Row, positions: Sequence[int]) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -12,10 +11,6 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.actions_expr import unsupported
 from txndb.sql.parse.actions_query import QueryActions, Row
 from txndb.sql.parse.tokens import Token
-
-_ORDERED_BY_BYTES: Final = frozenset(("text_pattern_ops", "varchar_pattern_ops", "bpchar_pattern_ops"))
-"""Operator classes that order as everything is ordered here."""
-
 
 _LIKE_PARTS: Final = frozenset(
     (
@@ -30,13 +25,6 @@ _LIKE_PARTS: Final = frozenset(
         "STORAGE",
     )
 )
-
-
-_USUAL: Final = re.compile(
-    r"(text|varchar|bpchar|int[248]|float[48]|numeric|bool|date|timestamp|timestamptz|time|timetz|interval"
-    r"|uuid|bytea)_ops\Z"
-)
-"""Operator classes that columns have anyway."""
 
 
 class TableOption(NamedTuple):
@@ -391,15 +379,31 @@ class DdlActions(QueryActions):
         return IndexName(name.value, True)
 
     def index_element(
-        self, pos: int, expr: ast.Expr, descending: bool | None, nulls: Any
+        self,
+        pos: int,
+        expr: ast.Expr,
+        collation: ast.Name | None,
+        opclass: list[str] | None,
+        down: Any,
+        nulls: Any,
     ) -> ast.IndexElement:
-        return ast.IndexElement(expr, bool(descending), nulls, pos=pos)
+        if collation is not None:
+            expr = ast.Collate(expr, collation, pos=pos)
+        return ast.IndexElement(expr, bool(down), nulls, opclass[-1] if opclass else "", pos=pos)
 
     def index_column(self, pos: int, parts: list[str]) -> ast.Expr:
         return ast.ColumnRef(tuple(parts), pos=pos)
 
-    def index_collate(self, pos: int, parts: list[str], collation: ast.Name) -> ast.Expr:
-        return ast.Collate(self.index_column(pos, parts), collation, pos=pos)
+    def reindex(self, pos: int, kind: str, concurrently: bool | None, name: ast.Name) -> ast.Reindex:
+        return ast.Reindex(kind, name, bool(concurrently), pos=pos)
+
+    def database_setting(self, pos: int, database: str, change: Any) -> ast.AlterSettings:
+        return ast.AlterSettings(database, None, change, pos=pos)
+
+    def role_setting(
+        self, pos: int, _noun: None, role: str, database: str | None, change: Any
+    ) -> ast.AlterSettings:
+        return ast.AlterSettings(database, role, change, pos=pos)
 
     def create_database(
         self,
@@ -829,8 +833,3 @@ class DdlActions(QueryActions):
 
     def unsupported_exclude(self, pos: int, *_: object) -> NoReturn:
         unsupported("EXCLUDE constraints are", pos)
-
-    def index_opclass(self, pos: int, column: list[str], opclass: list[str]) -> ast.Expr:
-        if opclass[-1] not in _ORDERED_BY_BYTES and not _USUAL.match(opclass[-1]):
-            unsupported("operator classes are", pos)
-        return self.index_column(pos, column)

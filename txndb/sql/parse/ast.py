@@ -377,6 +377,22 @@ class CreateIndex(Statement, frozen=True, eq=False):
     nulls_distinct: bool = True
 
 
+class Reindex(Statement, frozen=True, eq=False):
+    """`kind`: "INDEX" or "TABLE"."""
+
+    kind: str
+    name: Name
+    concurrently: bool = False
+
+
+class AlterSettings(Statement, frozen=True, eq=False):
+    """ALTER DATABASE or ROLE … SET or RESET. `role` "": the own one."""
+
+    database: str | None
+    role: str | None
+    change: SetParameter | ResetParameter
+
+
 class Drop(Statement, frozen=True, eq=False):
     kind: Lit[
         "TABLE",

@@ -25,14 +25,14 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, result_of, syntax_error, token_steps
 
-_UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load reassign reindex security""")
+_UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load reassign security""")
 _SUPPORTED_OBJECTS: Final = {
     "create": words(
         "table index unique unlogged temp temporary local global database schema view sequence materialized type domain"
         " extension"
     ),
     "drop": words("table index database sequence schema view materialized type domain extension"),
-    "alter": words("table index sequence schema view materialized type"),
+    "alter": words("role user table index sequence schema view materialized type"),
 }
 _TWO_WORDS: Final = words(
     """access event foreign materialized operator text user default large procedural trusted"""
@@ -194,8 +194,8 @@ def _refuse_clause(tokens: list[Token], error: SqlError) -> None:
     what = ""
     if first == "alter" and second == "table" and at.value in _UNSUPPORTED_ACTIONS:
         what = f"ALTER TABLE … {at.value.upper()}"
-    elif first == "alter" and second == "database" and at is tokens[1]:
-        what = "ALTER DATABASE"
+    elif first == "reindex" or (first == "alter" and second in ("database", "role", "user")):
+        what = f"this form of {first.upper()} {second.upper()}"
     elif first in ("prepare", "commit", "rollback") and second in ("transaction", "prepared"):
         what = "two-phase commit by the client"
     elif first == "copy" and any(t.value == "program" for t in tokens):

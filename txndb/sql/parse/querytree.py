@@ -539,6 +539,7 @@ class IndexElement(Node, frozen=True, eq=False):
     expr: Expr
     descending: bool = False
     nulls: Lit["FIRST", "LAST"] | None = None
+    opclass: str = ""
 
 
 class OnConflict(Node, frozen=True, eq=False):

@@ -26,7 +26,8 @@ from txndb.sql.plan.expr import (
     is_volatile,
 )
 from txndb.sql.plan.logical import Scan
-from txndb.sql.plan.physical import Bounds, IndexScan
+from txndb.sql.plan.physical import Bounds, IndexScan, Search
+from txndb.sql.types import terms
 
 TABLE_ROWS = 10_000.0
 EQUAL_SELECTIVITY = 0.005
@@ -167,13 +168,40 @@ def choose_path(
     paths = [
         _path(scan, index, constraints, wanted, limited=limited, whole_row=whole_row)
         for index in (scan.table.primary, *scan.table.indexes)
-        if _is_implied(scan, index, constraints)
+        if index.finds_by_key and _is_implied(scan, index, constraints)
     ]
     best = min(paths, key=lambda p: (p.cost, p.index.id != scan.table.primary.id))
     made = _build(scan, best)
+    if not best.bounds.prefix_count and (search := next(_searches(scan, constraints), None)) is not None:
+        whole = _build(scan, _path(scan, scan.table.primary, {}, (), limited=False, whole_row=True))
+        made = msgspec.structs.replace(whole, search=search, ordering=(), rows=TABLE_ROWS * EQUAL_SELECTIVITY)
     if scan.expressions and _wants_constants(scan):
         return msgspec.structs.replace(made, wants_constants=True)
     return made
+
+
+def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator[Search]:
+    """The conditions that an inverted index answers."""
+    for index in scan.table.indexes:
+        if not (index.classes and index.valid and _is_implied(scan, index, constraints)):
+            continue
+        positions = {col.id: c.position for c, col in zip(scan.table.columns, scan.columns, strict=True)}
+        for side, operator, value in _readings(scan.filters):
+            column = _as_column(side, scan.expressions)
+            if isinstance(column, Col) and positions.get(column.id) in index.columns:
+                place = index.columns.index(positions[column.id])
+                known = not columns_of(value) and not is_volatile(value)
+                if known and operator in terms.OPERATORS[index.classes[place]]:
+                    yield Search(index, place, operator, value)
+
+
+def _readings(filters: tuple[Bound, ...]) -> Iterator[tuple[Bound, str, Bound]]:
+    """Binary operators, from the left and, where there is one for that, from the right."""
+    for one in _flatten(filters):
+        if isinstance(one, Call) and one.operator and len(one.args) == 2:
+            yield one.args[0], one.name, one.args[1]
+            if one.name in ("<@", "&&"):
+                yield one.args[1], "&&" if one.name == "&&" else "@>", one.args[0]
 
 
 def _wants_constants(scan: Scan) -> bool:

@@ -280,7 +280,11 @@ class DmlBinder:
         return Conflict(arbiters, True, assignments, condition, excluded)
 
     def _arbiters(self, table: TableDesc, node: ast.OnConflict) -> tuple[int, ...]:
-        unique = [i for i in (table.primary, *table.indexes) if i.unique and self._may_judge(table, i, node)]
+        unique = [
+            i
+            for i in (table.primary, *table.indexes)
+            if i.unique and i.valid and self._may_judge(table, i, node)
+        ]
         deferrable = [i for i in table.indexes if i.deferral]
         wanted_columns = {e.expr.parts[-1] for e in node.elements if isinstance(e.expr, ast.ColumnRef)}
         for index in deferrable:
@@ -479,7 +483,8 @@ class DmlBinder:
         bound = [
             (c.position, assign(self.st, exprs.bind(parse_expression(c.generated or "")), c)) for c in found
         ]
-        if assigned is None:
+        # While an index is being built, a row may lack its values yet, and move to where the building has been.
+        if assigned is None or not all(index.valid for index in table.indexes):
             return tuple(bound)
         ids = {col.id for c, col in zip(table.columns, columns, strict=True) if c.position in assigned}
         return tuple((p, expr) for p, expr in bound if p in assigned or ids & columns_of(expr).keys())

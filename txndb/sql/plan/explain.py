@@ -264,6 +264,8 @@ def _scan(node: ph.IndexScan) -> tuple[str, list[str]]:
     where = f"{node.table.name}" if primary else f"{node.table.name} using {node.index.name}"
     if not primary and node.covering:
         how = how.replace("Index Scan", "Index Only Scan")
+    if node.search is not None:
+        how, where = "Inverted Index Scan", f"{where} using {node.search.index.name}"
     if node.alias != node.table.name:
         where += f" {node.alias}"
     details = [f"Bounds: {' AND '.join(conditions)}"] if conditions else []

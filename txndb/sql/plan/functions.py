@@ -215,7 +215,7 @@ def _catalog_call(st: Statement, name: str, args: list[Bound], found: Any) -> Bo
         else:
             coerced.append(coerce(st, arg, target, "a"))
     result = type_by_oid(found.result_oid)
-    volatility = "v" if name in ("nextval", "setval", "set_config", "pg_sleep", "pg_sleep_for") else "s"
+    volatility = "v" if found.volatile or name in ("nextval", "setval", "set_config") else "s"
     called = fn if found.with_env else with_session
     return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
 

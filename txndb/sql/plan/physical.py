@@ -51,6 +51,15 @@ class Bounds(msgspec.Struct, frozen=True):
         return len(self.equal) + (self.in_list is not None)
 
 
+class Search(msgspec.Struct, frozen=True):
+    """A condition that an inverted index answers: `operator` between its column at `place` and `value`."""
+
+    index: IndexDesc
+    place: int
+    operator: str
+    value: Bound
+
+
 class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """Rows of a table through one of its indexes; `covering` when the index's entries hold all that is needed.
 
@@ -72,6 +81,8 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     limit: tuple[Bound, ...] = ()
     """At most their sum of rows that pass is wanted; (): all."""
     lock: int = 0
+    search: Search | None = None
+    """Of a scan of the whole table: where to find the rows that may pass, instead."""
     wants_constants: bool = False
     """Another index may be better if lifted literals are constants."""
 

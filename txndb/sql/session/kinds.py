@@ -32,6 +32,8 @@ def runs_alone(node: ast.Statement) -> str:
             return "DROP DATABASE"
         case ast.CreateIndex(concurrently=True):
             return "CREATE INDEX CONCURRENTLY"
+        case ast.Reindex(concurrently=True):
+            return "REINDEX CONCURRENTLY"
         case ast.Discard(target="ALL"):
             return "DISCARD ALL"
     return ""

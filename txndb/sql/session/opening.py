@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from txndb.errors import TxndbError, sql_error
 from txndb.sql.catalog.uses import named
 from txndb.sql.catalog.virtual import SessionInfo
@@ -20,12 +22,17 @@ async def open_session(
     """A session for a role and a database; 28000 for an unknown role, 3D000 for an unknown database."""
     with reading(services, None) as block:
         catalog = await block.catalog_for(named("role", user), named("database", database))
-    if catalog.role(user) is None:
+    role = catalog.role(user)
+    if role is None:
         raise sql_error("28000", f'role "{user}" does not exist')
     found = catalog.database(database)
     if found is None:
         raise sql_error("3D000", f'database "{database}" does not exist')
     settings = Settings(services.settings)
+    of_database, of_both = ([s for s in found.settings if s.role_id == one] for one in (0, role.id))
+    for one in (*of_database, *role.settings, *of_both):
+        with suppress(TxndbError):  # a time zone that this host does not know must lock nobody out
+            settings.defaults[one.name] = settings.check(one.name, one.value)
     for name, value in (options or {}).items():
         settings.defaults[name.lower()] = settings.check(name, value)
     info = SessionInfo(

@@ -225,7 +225,7 @@ class Transactions:
             assert block.txn is not None
             age = block.txn.age
             try:
-                return await self._once(block, work)
+                return await self.once(block, work)
             except RetryError as error:
                 patience.must_last(error)
                 if self.context.locks.answers:
@@ -237,7 +237,7 @@ class Transactions:
                     raise
         raise AssertionError("unreachable")
 
-    async def _once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:
+    async def once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:
         """`work` in `block`, committed."""
         result = await self._or_nothing(block, work(block))
         await self.commit(block)

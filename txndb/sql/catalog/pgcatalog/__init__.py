@@ -36,6 +36,7 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_collation": builtin.pg_collation,
     "pg_constraint": objects.pg_constraint,
     "pg_database": objects.pg_database,
+    "pg_db_role_setting": objects.pg_db_role_setting,
     "pg_depend": objects.pg_depend,
     "pg_description": comments.pg_description,
     "pg_index": objects.pg_index,

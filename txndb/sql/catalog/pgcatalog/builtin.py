@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, TypeDesc
+from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, TypeDesc
 from txndb.sql.catalog.names import PG_CATALOG_OID
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.types.casts import all_casts
@@ -382,18 +382,33 @@ def pg_cast(view: View) -> Iterator[Row]:
         }
 
 
+INVERTED_CLASSES: Final = {
+    "array_ops": (10064, 2277, True),
+    "jsonb_ops": (10090, 3802, True),
+    "jsonb_path_ops": (10091, 3802, False),
+    "gin_trgm_ops": (14200, 25, False),
+}
+"""Oid, type, and whether it is the type's default."""
+
+
 def pg_opclass(view: View) -> Iterator[Row]:
-    """The default classes of ordered types."""
-    for oid, name, family, type_oid, _ in OPERATOR_CLASSES:
+    """The default classes of ordered types, and those of inverted indexes."""
+    rows = [
+        (oid, "btree", name, family, type_oid, True) for oid, name, family, type_oid, _ in OPERATOR_CLASSES
+    ]
+    rows += [
+        (oid, "gin", name, 0, type_oid, usual) for name, (oid, type_oid, usual) in INVERTED_CLASSES.items()
+    ]
+    for oid, method, name, family, type_oid, usual in rows:
         yield {
             "oid": oid,
-            "opcmethod": 403,
+            "opcmethod": INDEX_METHODS[method],
             "opcname": name,
             "opcnamespace": PG_CATALOG_OID,
             "opcowner": ROOT_ROLE_ID,
             "opcfamily": family,
             "opcintype": type_oid,
-            "opcdefault": True,
+            "opcdefault": usual,
         }
 
 
@@ -412,7 +427,8 @@ def pg_opfamily(view: View) -> Iterator[Row]:
 def pg_am(view: View) -> Iterator[Row]:
     """Access methods."""
     yield {"oid": 2, "amname": "heap", "amtype": "t"}
-    yield {"oid": 403, "amname": "btree", "amtype": "i"}
+    for name, oid in INDEX_METHODS.items():
+        yield {"oid": oid, "amname": name, "amtype": "i"}
 
 
 def pg_language(view: View) -> Iterator[Row]:

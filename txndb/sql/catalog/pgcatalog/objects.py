@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import (
+    INDEX_METHODS,
     PUBLIC_SCHEMA_ID,
     ROOT_ROLE_ID,
     ColumnDesc,
@@ -23,14 +24,18 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
 )
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
-from txndb.sql.catalog.pgcatalog.builtin import OPERATOR_CLASS_BY_TYPE, TypeFacts, read_types
+from txndb.sql.catalog.pgcatalog.builtin import (
+    INVERTED_CLASSES,
+    OPERATOR_CLASS_BY_TYPE,
+    TypeFacts,
+    read_types,
+)
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.types.core import format_type, type_by_oid
 
 PG_CLASS: Final = 1259
 PG_ATTRDEF: Final = 2604
 PG_CONSTRAINT: Final = 2606
-BTREE: Final = 403
 HEAP: Final = 2
 UTF8: Final = 6
 LOCALE: Final = "C.UTF-8"
@@ -136,7 +141,7 @@ def pg_class(view: View) -> Iterator[Row]:
         for index, _ in indexes_of(table):
             yield {
                 **_stored_class(index.id, index.name, table.schema_id, "i"),
-                "relam": BTREE,
+                "relam": INDEX_METHODS[index.method],
                 "relnatts": len(index.columns),
             }
     for sequence in view.catalog.sequences(view.info.database_id):
@@ -272,7 +277,7 @@ def pg_index(view: View) -> Iterator[Row]:
                 "indnullsnotdistinct": not index.nulls_distinct,
                 "indisprimary": primary,
                 "indimmediate": not index.deferral,
-                "indisvalid": True,
+                "indisvalid": index.valid,
                 "indisready": True,
                 "indislive": True,
                 "indkey": [
@@ -284,7 +289,8 @@ def pg_index(view: View) -> Iterator[Row]:
                 or None,
                 "indpred": None if index.where < 0 else table.column_at(index.where).generated,
                 "indcollation": [facts[t].collation for t in types],
-                "indclass": [OPERATOR_CLASS_BY_TYPE.get(t, 0) for t in types],
+                "indclass": [INVERTED_CLASSES[name][0] for name in index.classes]
+                or [OPERATOR_CLASS_BY_TYPE.get(t, 0) for t in types],
                 "indoption": [
                     (3 if down else 0) ^ (2 if at in index.nulls_asked else 0)
                     for at, down in enumerate(index.descending)
@@ -296,7 +302,7 @@ def index_definition(table: TableDesc, index: IndexDesc, schema: str) -> str:
     """CREATE INDEX as pg_get_indexdef spells it."""
     unique = "UNIQUE " if index.unique or index.deferral else ""
     keys = ", ".join(
-        index_column(table, index, at) + (" DESC" if down else "") + _nulls(index, at)
+        index_column(table, index, at) + _class(index, at) + (" DESC" if down else "") + _nulls(index, at)
         for at, down in enumerate(index.descending)
     )
     distinct = "" if index.nulls_distinct else " NULLS NOT DISTINCT"
@@ -308,7 +314,14 @@ def index_definition(table: TableDesc, index: IndexDesc, schema: str) -> str:
         distinct += f" WHERE {where if where.isidentifier() else parenthesised(where)}"
     prefix = f"{quote_identifier(schema)}." if schema else ""
     on = prefix + quote_identifier(table.name)
-    return f"CREATE {unique}INDEX {quote_identifier(index.name)} ON {on} USING btree ({keys}){distinct}"
+    return (
+        f"CREATE {unique}INDEX {quote_identifier(index.name)} ON {on} USING {index.method} ({keys}){distinct}"
+    )
+
+
+def _class(index: IndexDesc, at: int) -> str:
+    """A column's operator class, if it is not its type's default."""
+    return f" {index.classes[at]}" if index.classes and not INVERTED_CLASSES[index.classes[at]][2] else ""
 
 
 def _nulls(index: IndexDesc, at: int) -> str:
@@ -604,3 +617,12 @@ def pg_user(view: View) -> Iterator[Row]:
 def sequence_type(sequence: SequenceDesc) -> str:
     """A sequence's type, spelled."""
     return str(type_by_oid(sequence.type_oid))
+
+
+def pg_db_role_setting(view: View) -> Iterator[Row]:
+    """What ALTER DATABASE and ALTER ROLE have set."""
+    found = [((d.id, one.role_id), one) for d in view.catalog.databases() for one in d.settings]
+    found += [((0, role.id), one) for role in view.catalog.roles() for one in role.settings]
+    for owner in dict(found):
+        said = [f"{one.name}={one.value}" for other, one in found if other == owner]
+        yield {"setdatabase": owner[0], "setrole": owner[1], "setconfig": said}

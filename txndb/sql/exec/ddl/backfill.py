@@ -254,6 +254,8 @@ class NewEntries:
             error = self._duplicate(codec, index.index, rows[at])
             error.row = at
             raise error
+        for inverted in codec.inverted:
+            made += [pair for row in rows for pair in inverted.keys(row).items()]
         return made
 
     def _known(self, keys: list[bytes]) -> int | None:
@@ -300,16 +302,18 @@ async def rewrite_table(
             rows = await change(rows)
         for at in range(0, len(rows), PAGE_ROWS):
             page = rows[at : at + PAGE_ROWS]
-            _must_have_keys(new, page)
+            _must_have_keys(new, page, entries)
             await writer.write(entries.of(page))
 
-    async with IndexWriter(c.kv, c.txn, new, tuple(index.id for index in indexes)) as writer:
+    async with IndexWriter(c.kv, c.txn, new, tuple(i.id for i in (new.primary, *new.indexes))) as writer:
         await each_row(c, source, fill)
 
 
-def _must_have_keys(table: TableDesc, rows: list[Row]) -> None:
+def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> None:
+    """23502 for a NULL in the primary key; duplicates among the other rows are told first."""
     for position in table.primary.columns:
         if None in map(itemgetter(position), rows):
+            entries.of([row for row in rows if all(row[p] is not None for p in table.primary.columns)])
             name = table.column_at(position).name
             message = f'column "{name}" of relation "{table.name}" contains null values'
             raise sql_error("23502", message, schema="public", table=table.name, column=name)

@@ -97,6 +97,8 @@ def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Uni
     if found.constraint:
         message = f'index "{found.name}" is already associated with a constraint'
         raise sql_error("55000", message, position=node.pos)
+    if not found.valid:
+        raise sql_error("55000", f'index "{found.name}" is not valid', position=node.pos)
     if not found.unique:
         detail = "Cannot create a primary key or unique constraint using such an index."
         raise sql_error("42809", f'"{found.name}" is not a unique index', detail=detail, position=node.pos)

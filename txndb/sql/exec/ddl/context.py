@@ -39,6 +39,8 @@ class DdlContext:
         self.cascaded: list[str] = []
         """What went with something else by CASCADE, for one NOTICE in the end."""
         self.garbage: list[tuple[int, int]] = []
+        self.unbuilt: list[tuple[int, int]] = []
+        """Tables and their indexes that are to be filled after the commit."""
 
     def needs(self, what: str, position: int = 0, version: int = 3) -> None:
         """0A000 while some members run a program that does not know such objects: it would not see them, or not keep
@@ -87,3 +89,4 @@ class Outcome(msgspec.Struct):
     catalog: Catalog | None
     notices: list[tuple[str, str, str]]
     garbage: list[tuple[int, int]]
+    unbuilt: list[tuple[int, int]]

@@ -6,38 +6,112 @@ rows, keys and uniqueness are what they are for any index. The column goes with 
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.codegen import Batch, Codegen, Row
 from txndb.sql.exec.ddl.backfill import backfill_index, rewrite_table
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.create import check_name_free, choose_name, is_storable
-from txndb.sql.exec.ddl.find import find_table
+from txndb.sql.exec.ddl.find import find_table, schema_id_of
 from txndb.sql.exec.ddl.stored import bind_index_expression, kept_generated
 from txndb.sql.parse import ast
+from txndb.sql.plan.bind_dml import parse_expression
 from txndb.sql.plan.bind_expr import COLLATIONS
 from txndb.sql.plan.bind_query import output_name
 from txndb.sql.plan.deparse import deparse
 from txndb.sql.plan.expr import Bound
-from txndb.sql.types.core import BOOL, UNKNOWN
+from txndb.sql.types import terms
+from txndb.sql.types.core import BOOL, UNKNOWN, type_by_oid
+from txndb.sql.types.ordering import compares
 
+_ORDERED = re.compile(
+    r"((ci)?text|varchar|bpchar|name|oid|int[248]|float[48]|numeric|bool|date|time(stamp)?(tz)?|interval|uuid|bytea"
+    r"|inet|cidr|(var)?bit|jsonb|array|enum|range|record)(_pattern|_minmax)?_ops"
+)
 Values = dict[int, Bound]
 """What new columns hold, by position, over the columns there were."""
 
 
 async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
-    """CREATE INDEX, with the backfill in the same transaction (rule D7)."""
-    if node.method != "btree":
-        raise FeatureNotSupportedError(f'access method "{node.method}" is not supported', position=node.pos)
+    """CREATE INDEX, with the backfill in the same transaction (rule D7). CONCURRENTLY leaves that for afterwards, and
+    takes up an unfinished index of the same name and definition."""
+    _check_method(c, node)
+    old = find_table(c.catalog, c.info, node.table)
+    c.must_have_settled(old, "CREATE INDEX")
+    values: Values = {}
+    table, index = _defined(c, old, node, values)
+    for known in old.indexes:
+        if node.concurrently and not known.valid and _meaning(old, known) == _meaning(table, index):
+            c.note(f'going on with the unfinished index "{index.name}"')
+            c.unbuilt.append((old.id, known.id))
+            return "CREATE INDEX"
+    if node.if_not_exists and c.catalog.name_taken(c.info.database_id, table.schema_id, index.name):
+        c.note(f'relation "{index.name}" already exists, skipping', "42P07")
+        return "CREATE INDEX"
+    check_name_free(c, table.schema_id, index.name, set())
+    later = node.concurrently and c.kv.version_in_use >= 3
+    if values and not later:
+        table = await filled(c, old, table, values)
+    index = msgspec.structs.replace(index, id=await allocate_ids(c.kv, 1), valid=not later)
+    if later:
+        c.unbuilt.append((table.id, index.id))
+    else:
+        await backfill_index(c, table, index)
+    c.apply([msgspec.structs.replace(table, indexes=(*table.indexes, index))])
+    return "CREATE INDEX"
+
+
+def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
+    """A definition, whichever hidden columns hold its expressions."""
+    names = [table.column_at(p).name for p in (*index.columns, index.where) if p >= 0]
+    return names, msgspec.structs.replace(index, id=0, columns=(), where=-1, valid=True, comment="")
+
+
+def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
     if not node.nulls_distinct:
         c.needs("indexes with NULLS NOT DISTINCT", node.pos)
-    table = find_table(c.catalog, c.info, node.table)
-    c.must_have_settled(table, "CREATE INDEX")
-    old = table
-    values: Values = {}
+    if node.method == "btree":
+        return
+    if node.method in ("gist", "spgist"):
+        raise FeatureNotSupportedError(f'access method "{node.method}" is not supported', position=node.pos)
+    if node.method not in INDEX_METHODS:
+        raise sql_error("42704", f'access method "{node.method}" does not exist')
+    c.needs(f"indexes USING {node.method}", node.pos)
+    for asked, what in (
+        (node.unique, "unique indexes"),
+        (node.include, "included columns"),
+        (node.method == "hash" and len(node.elements) > 1, "multicolumn indexes"),
+        (any(e.descending or e.nulls for e in node.elements), "ASC/DESC and NULLS FIRST/LAST options"),
+    ):
+        if asked:
+            raise FeatureNotSupportedError(f'access method "{node.method}" does not support {what}')
+
+
+def _class_of(element: ast.IndexElement, column: ColumnDesc, method: str) -> str:
+    """A column's operator class. Those of other methods than gin all order as the type does."""
+    type_, name = type_by_oid(column.type_oid), element.opclass
+    fitting = terms.classes_of(type_)
+    if not compares(type_) or (method == "gin" and not (name or fitting[0])):
+        raise sql_error(
+            "42704", f'data type {type_} has no default operator class for access method "{method}"'
+        )
+    if name and not (name in terms.OPERATORS if method == "gin" else _ORDERED.fullmatch(name)):
+        raise sql_error("42704", f'operator class "{name}" does not exist for access method "{method}"')
+    if name and method == "gin" and name not in fitting:
+        raise sql_error("42804", f'operator class "{name}" does not accept data type {type_}')
+    return name or fitting[0]
+
+
+def _defined(
+    c: DdlContext, old: TableDesc, node: ast.CreateIndex, values: Values
+) -> tuple[TableDesc, IndexDesc]:
+    """The table with the hidden columns that an index needs, and the index, without an id yet."""
+    table = old
     positions: list[int] = []
     names: list[str] = []
     for element in node.elements:
@@ -52,19 +126,11 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
         bound = bind_index_expression(c, old, node.where, "index predicates")
         table, where = _held(c, table, node.where, bound, values)
     include = tuple(_included(c, table, name, node.pos) for name in node.include)
-    if node.name is None:
-        index_name = choose_name(c, table.schema_id, [table.name, *names], "idx", set())
-    else:
-        index_name = node.name
-        if node.if_not_exists and c.catalog.name_taken(c.info.database_id, table.schema_id, index_name):
-            c.note(f'relation "{index_name}" already exists, skipping', "42P07")
-            return "CREATE INDEX"
-        check_name_free(c, table.schema_id, index_name, set())
-    if values:
-        table = await filled(c, old, table, values)
-    index = IndexDesc(
-        await allocate_ids(c.kv, 1),
-        index_name,
+    pairs = zip(node.elements, map(table.column_at, positions), strict=True)
+    classes = tuple(_class_of(element, column, node.method) for element, column in pairs)
+    return table, IndexDesc(
+        0,
+        node.name or choose_name(c, table.schema_id, [table.name, *names], "idx", set()),
         tuple(positions),
         tuple(element.descending for element in node.elements),
         node.unique,
@@ -76,10 +142,62 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
             for at, element in enumerate(node.elements)
             if element.nulls is not None and (element.nulls == "FIRST") is not element.descending
         ),
+        method=node.method,
+        classes=classes if node.method == "gin" else (),
     )
-    await backfill_index(c, table, index)
-    c.apply([msgspec.structs.replace(table, indexes=(*table.indexes, index))])
-    return "CREATE INDEX"
+
+
+async def reindex(c: DdlContext, node: ast.Reindex) -> str:
+    """REINDEX makes the entries anew from the rows, which are the primary key's. CONCURRENTLY finishes unfinished
+    indexes and leaves the others: they have no dead space to give back."""
+    if node.kind == "TABLE":
+        table = find_table(c.catalog, c.info, node.name)
+        chosen = table.indexes
+    else:
+        found = c.catalog.index(
+            c.info.database_id, node.name.name, schema_id_of(c.catalog, c.info, node.name)
+        )
+        if found is None:
+            find_table(c.catalog, c.info, node.name)
+            raise sql_error("42809", f'"{node.name.name}" is not an index')
+        table, chosen = found[0], tuple(index for index in found[0].indexes if index.id == found[1].id)
+    if node.concurrently:
+        c.unbuilt += [(table.id, index.id) for index in chosen if not index.valid]
+        return "REINDEX"
+    c.must_have_settled(table, "REINDEX")
+    for index in chosen:
+        if not index.valid and (held := held_values(c, table, index)):
+            table = await filled(c, table, table, held)
+        made = msgspec.structs.replace(index, id=await allocate_ids(c.kv, 1), valid=True)
+        await backfill_index(c, table, made)
+        c.discard(table, index)
+        table = msgspec.structs.replace(
+            table, indexes=tuple(made if i is index else i for i in table.indexes)
+        )
+        c.apply([table])
+    return "REINDEX"
+
+
+def held_values(c: DdlContext, table: TableDesc, index: IndexDesc) -> Values:
+    """What the hidden columns of an index hold."""
+    return {
+        column.position: bind_index_expression(
+            c,
+            table,
+            parse_expression(column.generated),
+            "index predicates" if column.position == index.where else "index expressions",
+        )
+        for column in table.columns
+        if column.hidden and column.generated and column.position in (*index.columns, index.where)
+    }
+
+
+def with_values(table: TableDesc, values: Values) -> Batch:
+    """What gives the table's rows these values."""
+    gen = Codegen({column.position: column.position for column in table.columns}, 0)
+    cells = [gen.value(values[p]) if p in values else f"r[{p}]" for p in range(table.next_position)]
+    made: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+    return made
 
 
 def _included(c: DdlContext, table: TableDesc, name: str, place: int) -> int:
@@ -119,8 +237,13 @@ def _held(
     text = deparse(expr)
     made = ColumnDesc(table.next_position, f"({text})", type_.oid, type_.typmod, hidden=True, generated=text)
     made = kept_generated(c, table, made)
+    unfilled = {p for index in table.indexes if not index.valid for p in (*index.columns, index.where)}
     for column in table.columns:
-        if column.hidden and (column.generated, column.type_oid) == (made.generated, made.type_oid):
+        if (
+            column.hidden
+            and column.position not in unfilled
+            and (column.generated, column.type_oid) == (made.generated, made.type_oid)
+        ):
             return table, column.position
     values[made.position] = bound
     columns = (*table.columns, made)
@@ -131,10 +254,7 @@ async def filled(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) 
     """`new`, which has more columns than `old`, with their values in every row. The rows are written anew under another
     id; the entries of indexes are right as they are."""
     primary = msgspec.structs.replace(new.primary, id=await allocate_ids(c.kv, 1))
-    gen = Codegen({column.position: column.position for column in old.columns}, 0)
-    cells = [f"r[{p}]" for p in range(old.next_position)]
-    cells += [gen.value(values[p]) for p in range(old.next_position, new.next_position)]
-    make: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+    make = with_values(new, values)
     required = [column for column in new.columns if column.position in values and column.not_null]
 
     async def change(rows: list[Row]) -> list[Row]:

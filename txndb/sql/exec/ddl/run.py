@@ -26,6 +26,7 @@ Handler = Callable[[DdlContext, Any], Awaitable[str]]
 
 _HANDLERS: dict[type, Handler] = {
     ast.CreateTable: create.create_table,
+    ast.Reindex: indexes.reindex,
     ast.CreateIndex: indexes.create_index,
     ast.CreateDatabase: create.create_database,
     ast.Drop: drop.drop,
@@ -82,4 +83,4 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     if gone := context.cascaded:
         context.note(f"drop cascades to {gone[0] if len(gone) == 1 else f'{len(gone)} other objects'}")
     catalog = context.catalog if context.changed else None
-    return Outcome(tag, catalog, context.notices, context.garbage)
+    return Outcome(tag, catalog, context.notices, context.garbage, context.unbuilt)

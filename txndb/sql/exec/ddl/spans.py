@@ -17,6 +17,7 @@ from txndb.sql.plan.bind_dml import assign, no_rows
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.ordering import key_form
 
 
 def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> tuple[TableDesc, bytes, bytes]:
@@ -41,6 +42,8 @@ def split_keys(
     codec = table_codec(catalog, table)
     place = decode_table_prefix(start)
     assert place is not None
+    if any(inverted.id == place[1] for inverted in codec.inverted):
+        raise sql_error("0A000", "an inverted index cannot be split at values", position=node.pos)
     index = codec.index_codec(place[1])
     keys: list[bytes] = []
     for action in node.actions:
@@ -79,5 +82,10 @@ def key_text(catalog: Catalog, table: TableDesc, key: bytes) -> str | None:
                     break
                 value, at = decode_element(key, at, descending)
                 type_ = type_by_oid(found.column_at(position).type_oid)
+                if value is not None and type_.oid != 1042 and (index.classes or key_form(type_)):
+                    parts.append(
+                        value.hex() if isinstance(value, bytes) else str(value)
+                    )  # not the value itself
+                    break
                 parts.append("NULL" if value is None else types.format_text(type_, value))
     return "/" + "/".join(parts)

@@ -8,6 +8,7 @@ from txndb.sql import types
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.ordering import key_form
 
 
 def describe_conflict(error: RetryError, catalog: Catalog) -> None:
@@ -27,6 +28,8 @@ def describe_conflict(error: RetryError, catalog: Catalog) -> None:
                 values = key_decoder(index.descending)(error.key, offset)
             except (ValueError, IndexError):
                 values = ()  # a span's bound, or only the beginning of a key
+            if index.classes or any(key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != 1042):
+                values = ()  # the key holds something else than the values
             names = ", ".join(c.name for c in columns[: len(values)])
             texts = ", ".join(
                 "null" if v is None else types.format_text(type_by_oid(c.type_oid), v)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.exec.ddl.context import DdlContext
+from txndb.sql.exec.ddl.context import Outcome
 from txndb.sql.exec.ddl.find import find_table
 from txndb.sql.exec.ddl.garbage import collect_garbage
 from txndb.sql.exec.ddl.run import run_ddl
@@ -16,6 +16,7 @@ from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sql.session.utilities.building import Building, ddl_context
 from txndb.sql.session.utilities.options import must_know_options
 
 
@@ -29,30 +30,25 @@ async def run_ddl_statement(
             session.temporary.on_commit[node.name.name] = node.on_commit
             session.transactions.before_commit = session.temporary.before_commit
     if block is not None:
-        return await _ddl_in(session, node, source, block)
+        return Result((await _ddl_in(session, node, source, block)).tag)
     # An older user of what it changes may wound it with each renewal of its lease: all of that is one wait for a lock.
     wait_us = session.context.waits.lock_us or session.services.kv.limits.lock_wait_us
-    return await session.transactions.autocommit(
+    outcome = await session.transactions.autocommit(
         lambda own: _ddl_in(session, node, source, own), lock_wait_us=wait_us
     )
+    for table_id, index_id in outcome.unbuilt:
+        await Building(session, table_id, index_id).run(wait_us)
+    return Result(outcome.tag)
 
 
-async def _ddl_in(session: Session, node: ast.Statement, source: Source, block: Block) -> Result:
-    txn = block.write_txn(WORDS.get(type(node), "DDL"))
-    # It needs whole tables: behind patient writers, who do not queue, it would never have one.
-    txn.patient = False
-    catalog = await block.noting_catalog()
-    x = session.context.exec_context(block, catalog, ())
-    context = DdlContext(
-        session.services.kv, txn, x, session.context.info, session.services.virtual, session.env
-    )
-    outcome = await run_ddl(context, node)
+async def _ddl_in(session: Session, node: ast.Statement, source: Source, block: Block) -> Outcome:
+    outcome = await run_ddl(await ddl_context(session, block, WORDS.get(type(node), "DDL")), node)
     for severity, code, message in outcome.notices:
         session.notice(severity, code, message)
     if outcome.catalog is not None:
         block.set_catalog(outcome.catalog)
         block.garbage += outcome.garbage
-    return Result(outcome.tag)
+    return outcome
 
 
 WORDS: dict[type, str] = {
@@ -75,6 +71,7 @@ WORDS: dict[type, str] = {
     ast.Comment: "COMMENT",
 }
 OBJECT_STATEMENTS = (
+    ast.Reindex,
     ast.CreateDomain,
     ast.CreateEnum,
     ast.AlterEnum,

@@ -39,7 +39,7 @@ from txndb.sql.session.utilities.named import (
     notify,
     prepare,
 )
-from txndb.sql.session.utilities.settings import reset_setting, set_setting, show_setting
+from txndb.sql.session.utilities.settings import alter_settings, reset_setting, set_setting, show_setting
 from txndb.sql.session.utilities.show import RANGES_COLUMNS, objects_columns, show_objects, show_ranges
 
 Handler = Callable[[Session, Any, Source, Sequence[object], Block | None], Awaitable[Result]]
@@ -111,6 +111,7 @@ _HANDLERS: dict[type, Handler] = {
     ast.Release: release,
     ast.RollbackTo: rollback_to,
     ast.SetTransaction: set_transaction,
+    ast.AlterSettings: alter_settings,
     ast.SetParameter: set_setting,
     ast.ResetParameter: reset_setting,
     ast.ShowParameter: show_setting,
@@ -141,6 +142,7 @@ _HANDLERS: dict[type, Handler] = {
     ast.CloseCursor: close,
 }
 _WRITING = (
+    ast.AlterSettings,
     ast.CreateTable,
     ast.CreateIndex,
     ast.Drop,
@@ -155,6 +157,7 @@ _UNLOCATED: dict[type, frozenset[str]] = {
     ast.CreateTable: frozenset(("42501",)),
     ast.CreateDomain: frozenset(("42601", "42703", "42704")),
     ast.CreateIndex: _NAMES - {"42703"},
+    ast.Reindex: _NAMES,
     ast.Drop: _NAMES,
     ast.Truncate: _NAMES,
     ast.Vacuum: _NAMES,

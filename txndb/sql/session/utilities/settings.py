@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
 from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
 from txndb.sql.session.api import Result, text_columns
@@ -13,6 +18,7 @@ from txndb.sql.session.parameters import TRANSACTION_PARAMETERS, FunctionParamet
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import display_name
+from txndb.sql.session.utilities.building import ddl_context
 
 
 async def set_setting(
@@ -65,3 +71,39 @@ async def show_setting(
         return Result("SHOW", text_columns("name", "setting", "description"), rows)
     value = FunctionParameters(session.transactions).show(node.name)
     return Result("SHOW", text_columns(display_name(node.name)), [(value,)])
+
+
+async def alter_settings(
+    session: Session, node: ast.AlterSettings, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """ALTER DATABASE or ROLE … SET or RESET: for the sessions that begin afterwards."""
+    tag = "ALTER DATABASE" if node.role is None else "ALTER ROLE"
+    name = node.change.name
+    value = _set_value(node.change) if isinstance(node.change, ast.SetParameter) else None
+
+    async def change(used: Block) -> Result:
+        c = await ddl_context(session, used, tag)
+        c.needs("settings of databases and roles", node.pos)
+        owner, role_id = _owner(c, node)
+        kept = [s for s in owner.settings if s.role_id != role_id or (name and s.name != name.lower())]
+        if name is not None and value is not None:
+            session.context.settings.check(name, value)
+            kept.append(Setting(name.lower(), value, role_id))
+        c.apply([msgspec.structs.replace(owner, settings=tuple(kept))])
+        used.set_catalog(c.catalog)
+        return Result(tag)
+
+    return await (session.transactions.autocommit(change) if block is None else change(block))
+
+
+def _owner(c: DdlContext, node: ast.AlterSettings) -> tuple[DatabaseDesc | RoleDesc, int]:
+    """Who keeps the setting, and for which role if a database keeps it for one."""
+    role = c.catalog.role(node.role or c.info.user)
+    if role is None:
+        raise sql_error("42704", f'role "{node.role}" does not exist')
+    if node.database is None:
+        return role, 0
+    database = c.catalog.database(node.database)
+    if database is None:
+        raise sql_error("3D000", f'database "{node.database}" does not exist')
+    return database, 0 if node.role is None else role.id

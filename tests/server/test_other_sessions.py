@@ -1,0 +1,68 @@
+"""Sessions of real nodes: ending them from elsewhere, and applications that never replay a transaction."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from txndb.tools.localcluster import LocalCluster, wait_replicated
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture(scope="module")
+def urls(tmp_path_factory):
+    with LocalCluster(tmp_path_factory.mktemp("sessions"), 3) as cluster:
+        wait_replicated(cluster.nodes)
+        yield [node.url for node in cluster.nodes]
+
+
+def test_an_idle_transaction_is_ended_from_another_node(urls):
+    with psycopg.connect(urls[0], autocommit=True) as admin, psycopg.connect(urls[1]) as idle:
+        admin.execute("CREATE TABLE t (k int PRIMARY KEY)")
+        idle.execute("INSERT INTO t VALUES (1)")
+        ended = admin.execute(
+            "SELECT pid, pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE state = 'idle in transaction'"
+        )
+        assert ended.fetchall() == [(idle.info.backend_pid, True)]
+        admin.execute("INSERT INTO t VALUES (1)")
+        with pytest.raises(psycopg.OperationalError):
+            idle.commit()
+        with pytest.raises(psycopg.errors.AdminShutdown):
+            admin.execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+
+def test_a_database_that_asks_for_read_committed_needs_no_replays(urls):
+    with psycopg.connect(urls[0], autocommit=True, dbname="postgres") as admin:
+        admin.execute("ALTER DATABASE postgres SET default_transaction_isolation = 'read committed'")
+        admin.execute("CREATE TABLE counters AS SELECT k, 0 AS n FROM generate_series(1, 3) k")
+
+        def work(url):
+            with psycopg.connect(url, dbname="postgres") as client:
+                for _ in range(15):
+                    client.execute("SELECT sum(n) FROM counters")
+                    (n,) = client.execute("SELECT n FROM counters WHERE k = 1 FOR UPDATE").fetchone()
+                    client.execute("UPDATE counters SET n = %s WHERE k = 1", [n + 1])
+                    client.commit()
+                    client.execute("UPDATE counters SET n = n + 1")
+                    client.commit()
+
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(work, urls * 2))
+        assert admin.execute("SELECT n FROM counters ORDER BY k").fetchall() == [(180,), (90,), (90,)]
+
+
+def test_the_nearest_setting_counts(urls):
+    def shown(**options):
+        with psycopg.connect(urls[2], **options) as client:
+            return client.execute("SHOW app.who").fetchone()[0]
+
+    owners = ("DATABASE defaultdb", "ROLE root", "ROLE root IN DATABASE defaultdb")
+    with psycopg.connect(urls[0], autocommit=True) as admin:
+        for owner in owners:
+            admin.execute(f"ALTER {owner} SET app.who = '{owner}'")
+            assert shown() == owner
+        assert shown(options="-c app.who=client") == "client"
+        assert shown(user="postgres") == owners[0]
+        admin.execute(f"ALTER {owners[2]} RESET ALL")
+        assert shown() == owners[1]

@@ -1,0 +1,102 @@
+"""The terms of inverted indexes (GIN): what a value is found by, and what a condition looks for.
+
+A row that meets a condition has all terms of one of its alternatives; a row that has them need not meet it, so the
+condition is always tested as well. Terms are stored: how they are made is part of the store's format.
+
+| class | terms of a value |
+|---|---|
+| `array_ops` | each element, as it stands in a key |
+| `jsonb_path_ops` | each scalar with the keys that lead to it |
+| `jsonb_ops` | those, and the keys of the outermost object |
+| `gin_trgm_ops` | each three characters in a row, in lower case; all that are not ASCII count as one |
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any, Final
+
+from txndb.encoding.keys import encode_decimal, encode_key, encode_str
+from txndb.sql.types.core import SqlType, type_by_oid
+from txndb.sql.types.json.text import load
+from txndb.sql.types.ordering import elements, key_form
+from txndb.sql.types.text.lettercase import lower
+
+Terms = list[bytes]
+JSONB: Final = 3802
+OPERATORS: Final = {
+    "array_ops": ("@>", "&&"),
+    "jsonb_ops": ("@>", "?", "?|", "?&"),
+    "jsonb_path_ops": ("@>",),
+    "gin_trgm_ops": ("~~", "~~*"),
+}
+"""By class: what its index answers, with the column on the left."""
+_LITERAL: Final = re.compile(r"(?:[^%_\\]|\\.)+", re.DOTALL)
+_ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
+_PATH_BYTES: Final = 256
+
+
+def classes_of(type_: SqlType) -> tuple[str, ...]:
+    """Those that take a type, its default first ("" where it has none)."""
+    if type_.kind == "array":
+        return ("array_ops",)
+    if type_.oid == JSONB:
+        return ("jsonb_ops", "jsonb_path_ops")
+    return ("", "gin_trgm_ops") if type_.oid in (25, 1043) else ("",)
+
+
+def terms_of(name: str, type_: SqlType) -> Callable[[Any], Terms]:
+    """What gives the terms of a value that is not NULL, under a class."""
+    if name == "array_ops":
+        element = type_by_oid(type_.element)
+        kind, form = key_form(element) or (element.kind, lambda item: item)
+        return lambda value: [encode_key((kind,), (form(i),)) for i in elements(value) if i is not None]
+    return {"jsonb_ops": _scalars_and_keys, "jsonb_path_ops": _scalars, "gin_trgm_ops": _trigrams}[name]
+
+
+def alternatives(name: str, type_: SqlType, operator: str, value: Any) -> list[Terms]:
+    """What `column operator value` looks for. An alternative without terms may be met by any row."""
+    if name == "gin_trgm_ops":
+        return [[t for run in _LITERAL.findall(value) for t in _trigrams(_ESCAPED.sub(r"\1", run))]]
+    if name == "array_ops":
+        terms = terms_of(name, type_)(value)
+    elif operator == "@>":
+        terms = _scalars(value)
+    else:
+        terms = [_leaf(key) for key in elements([value]) if key is not None]
+    return [[term] for term in terms] if operator in ("&&", "?|") else [terms]
+
+
+def _leaf(value: Any) -> bytes:
+    if type(value) is str:
+        return b"s" + value.encode()
+    return b"n" + encode_decimal(Decimal(value)) if type(value) in (int, Decimal) else repr(value).encode()
+
+
+def _scalars(text: str) -> Terms:
+    """Arrays add nothing to the way: an outermost one contains its scalars."""
+    found: Terms = []
+    todo = [(b"", load(text))]
+    while todo:
+        path, value = todo.pop()
+        if type(value) is dict:
+            todo += [((path + encode_str(key))[-_PATH_BYTES:], item) for key, item in value.items()]
+        elif type(value) is list:
+            todo += [(path, item) for item in value]
+        else:
+            found.append(path + _leaf(value))
+    return found
+
+
+def _scalars_and_keys(text: str) -> Terms:
+    """A key is written as an outermost string is, which `?` finds too."""
+    value = load(text)
+    return _scalars(text) + (list(map(_leaf, value)) if type(value) is dict else [])
+
+
+def _trigrams(text: str) -> Terms:
+    """ASCII alone, for the case of other letters may change with the version of Unicode."""
+    folded = lower(text).encode("ascii", "replace")
+    return [folded[at : at + 3] for at in range(len(folded) - 2)]
