@@ -28,7 +28,6 @@ from txndb.sql.plan.coerce import (
 )
 from txndb.sql.plan.domains import constrained, find_domain
 from txndb.sql.plan.expr import (
-    OUTER_PARAM,
     And,
     Bound,
     Call,
@@ -51,13 +50,14 @@ from txndb.sql.plan.expr import (
     SetCall,
     is_volatile,
     transform,
-    walk,
 )
 from txndb.sql.plan.fields import all_fields, named_field, row_null_test, type_of_row
 from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, SortItem
+from txndb.sql.plan.rowqueries import RowQuery
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.sets import call_of
+from txndb.sql.plan.subqueries import outer_aggregate, where_reached
 from txndb.sql.plan.subscripts import bind_access, root_of, with_part
 from txndb.sql.plan.windows import Windows, bind_call, is_window_function
 from txndb.sql.types.core import (
@@ -97,6 +97,8 @@ class ExprBinder:
         self.aggregates_allowed = aggregates
         self.applies: list[tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]] = []
         """Subqueries met so far, to be put below what uses them."""
+        self.for_subqueries: dict[Col, Bound] = {}
+        """Aggregates of this query that are written in them, by the column they read."""
         self.positions: dict[int, int] = {}
         """Column id -> where it was first named, for errors about grouping."""
         self.windows: Windows | None = None
@@ -152,8 +154,9 @@ class ExprBinder:
         """Put the subqueries met so far over `plan`."""
         for col, subplan, kind, outer in self.applies:
             columns = (*plan.columns, col) if col is not None else (*plan.columns, *subplan.columns)
-            param = self.st.new_outer() if kind == "scalar" and not outer else None
-            plan = Apply(columns, plan, subplan, kind, outer, param)
+            may_fail = col is not None and col.id in self.st.may_fail
+            param = self.st.new_outer() if kind == "scalar" and not outer and not may_fail else None
+            plan = Apply(columns, plan, subplan, kind, outer, param, may_fail=may_fail)
         self.applies = []
         return plan
 
@@ -205,12 +208,11 @@ class ExprBinder:
         )
 
     def _lazily(self, bind: Callable[[], Bound]) -> Bound:
-        """An expression with branches: its subqueries run only when they are reached, if it calls a user's function."""
+        """An expression with branches: its subqueries have no effect unless they are reached."""
         st, first = self.st, len(self.applies)
         before, st.calls = st.calls, False
         made = bind()
-        if st.calls:
-            made = inlined(st, self.applies, made, first)
+        made = inlined(st, self.applies, made, first) if st.calls else where_reached(self, made, first)
         st.calls |= before
         return made
 
@@ -234,6 +236,9 @@ class ExprBinder:
             return self._overlaps(node)
         if isinstance(node.left, ast.RowExpr) and isinstance(node.right, ast.RowExpr):
             return self._row_comparison(node.op, node.left, node.right, node.pos)
+        if isinstance(node.left, ast.RowExpr) and isinstance(node.right, ast.ScalarSubquery):
+            pairs = RowQuery(self, self._values(node.left), node.right.query, node.pos).single()
+            return self._compared(node.op, pairs, node.pos)
         return self.operator(node.op, self.bind(node.left), self.bind(node.right), node.pos)
 
     def _overlaps(self, node: ast.Binary) -> Bound:
@@ -254,9 +259,24 @@ class ExprBinder:
             raise
 
     def _row_comparison(self, op: str, left: ast.RowExpr, right: ast.RowExpr, position: int) -> Bound:
-        if len(left.items) != len(right.items):
+        ours, theirs = self._values(left), self._values(right)
+        if len(ours) != len(theirs):
             raise sql_error("42601", "unequal number of entries in row expressions", position=position)
-        pairs = [(self.bind(a), self.bind(b)) for a, b in zip(left.items, right.items, strict=True)]
+        return self._compared(op, list(zip(ours, theirs, strict=True)), position)
+
+    def _values(self, row: ast.RowExpr) -> list[Bound]:
+        """The items of a row, with stars written out."""
+        values: list[Bound] = []
+        for item in row.items:
+            if isinstance(item, ast.FieldSelect) and item.field == "*":
+                values += [field for _, field in all_fields(self.st, self.bind(item.base))]
+            else:
+                values += row_fields(self.bind(item)) if isinstance(item, ast.Star) else [self.bind(item)]
+        return values
+
+    def _compared(self, op: str, pairs: list[tuple[Bound, Bound]], position: int) -> Bound:
+        if not pairs:
+            raise FeatureNotSupportedError("cannot compare rows of zero length", position=position)
         if op in ("=", "<>"):
             parts = tuple(self.operator(op, a, b, position) for a, b in pairs)
             if len(parts) == 1:
@@ -272,8 +292,8 @@ class ExprBinder:
         return result
 
     def _bool_op(self, node: ast.BoolOp) -> Bound:
-        args = tuple(self.bind_condition(a, node.op) for a in node.args)
-        return And(BOOL, args) if node.op == "AND" else Or(BOOL, args)
+        args = (self.bind_condition(a, node.op) for a in node.args)
+        return And(BOOL, tuple(args)) if node.op == "AND" else self._lazily(lambda: Or(BOOL, tuple(args)))
 
     def _not(self, node: ast.Not) -> Bound:
         return Not(BOOL, self.bind_condition(node.arg, "NOT"))
@@ -354,8 +374,7 @@ class ExprBinder:
 
     def subquery(self, query: ast.Query, kind: ApplyKind, position: int = 0) -> tuple[Logical, Col]:
         """Bind a subquery and note it; the column that will hold its result."""
-        inner = Scope(self.scope)
-        plan, _ = self.bind_query(query, inner)
+        plan, inner = self.inner_query(query)
         if kind != "exists" and len(plan.columns) != 1:
             member = kind == "set" and len(plan.columns)
             message = "subquery has too many columns" if member else "subquery must return only one column"
@@ -364,11 +383,21 @@ class ExprBinder:
         result = {"exists": BOOL, "scalar": first}.get(kind)
         if result is None:
             result = array_of(first) if kind == "array" else first
-        col = self.st.new_col(result, kind)
-        self.applies.append((col, plan, kind, tuple(inner.outer.values())))
+        return plan, self.apply(plan, inner, kind, result)
+
+    def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
+        """A subquery's plan, and its scope, which tells what it reads here."""
+        inner = Scope(self.scope, self)
+        plan, _ = self.bind_query(query, inner)
         for outer, _ in inner.outer.values():
             self.positions.setdefault(outer.id, query.pos)
-        return plan, col
+        return plan, inner
+
+    def apply(self, plan: Logical, inner: Scope, kind: ApplyKind, type_: SqlType) -> Col:
+        """Note a subquery; the column that will hold its result."""
+        col = self.st.new_col(type_, kind)
+        self.applies.append((col, plan, kind, tuple(inner.outer.values())))
+        return col
 
     def _scalar_subquery(self, node: ast.ScalarSubquery) -> Bound:
         return self.subquery(node.query, "scalar", node.pos)[1]
@@ -380,12 +409,12 @@ class ExprBinder:
         return self.subquery(node.query, "array", node.pos)[1]
 
     def _in_subquery(self, node: ast.InSubquery) -> Bound:
-        if isinstance(node.arg, ast.RowExpr):
-            raise FeatureNotSupportedError("IN (subquery) with a row is not supported", position=node.pos)
         result = self._member("=", node.arg, node.query, node.pos)
         return Not(BOOL, result) if node.negated else result
 
     def _member(self, op: str, left: ast.Expr, query: ast.Query, position: int) -> Bound:
+        if isinstance(left, ast.RowExpr):
+            return RowQuery(self, self._values(left), query, position).quantified(op, every=False)
         arg = self.bind(left)
         plan, col = self.subquery(query, "set", position)
         compared = self.operator(op, arg, Col(col.type, -1), position)
@@ -424,6 +453,9 @@ class ExprBinder:
             return self._member("=", node.left, node.query, node.pos)
         if (node.op, node.quantifier) == ("<>", "ALL"):
             return Not(BOOL, self._member("=", node.left, node.query, node.pos))
+        if isinstance(node.left, ast.RowExpr):
+            rows = RowQuery(self, self._values(node.left), node.query, node.pos)
+            return rows.quantified(node.op, every=node.quantifier == "ALL")
         left = self.bind(node.left)
         _, col = self.subquery(node.query, "array", node.pos)
         return self._quantify(node.op, left, col, node.quantifier == "ALL", node.pos)
@@ -518,13 +550,9 @@ class ExprBinder:
         return MakeArray(array_of(element.base) if element.category != "A" else element, tuple(items))
 
     def _row(self, node: ast.RowExpr) -> Bound:
-        items: list[Bound] = []
-        for item in node.items:
-            if isinstance(item, ast.FieldSelect) and item.field == "*":
-                items += [field for _, field in all_fields(self.st, self.bind(item.base))]
-                continue
-            bound = self.bind_known(item)
-            items += row_fields(bound) if isinstance(item, ast.Star) else [bound]
+        items = [
+            coerce(self.st, v, TEXT, "i") if v.type.oid == UNKNOWN.oid else v for v in self._values(node)
+        ]
         names = [f"f{at}" for at in range(1, len(items) + 1)]
         type_ = row_type(zip([item.type for item in items], names, strict=True))
         return MakeArray(type_, tuple(items))
@@ -623,7 +651,12 @@ class ExprBinder:
         finally:
             self._inside_window = False
 
+    def _probe(self) -> ExprBinder:
+        return ExprBinder(self.st, self.scope, self.bind_query)
+
     def _aggregate(self, node: ast.FunctionCall) -> Bound:
+        if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
+            return outer
         if self._inside_aggregate:
             raise sql_error("42803", "aggregate function calls cannot be nested", position=node.pos)
         if not self.aggregates_allowed:
@@ -651,16 +684,14 @@ class ExprBinder:
                     )
         finally:
             self._inside_aggregate = False
-        if _of_outer_query([*args, *([condition] if condition is not None else [])]):
-            raise FeatureNotSupportedError(
-                "an aggregate over an enclosing query's columns alone is not supported", position=node.pos
-            )
         return fns.make_aggregate(self.st, node, args, condition, order)
 
     def _unified(self, nodes: Sequence[ast.Expr], what: str) -> list[Bound]:
         return unify(self.st, [self.bind(n) for n in nodes], what, positions=[start_of(n) for n in nodes])
 
     def _grouping(self, node: ast.FunctionCall) -> Bound:
+        if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
+            return outer
         if not self.aggregates_allowed:
             where = self.clause or "this context"
             message = f"grouping operations are not allowed in {where}"
@@ -731,13 +762,6 @@ def target_places(body: ast.QueryBody, width: int) -> list[int]:
     return places if len(places) == width else [body.pos] * width
 
 
-def _of_outer_query(exprs: list[Bound]) -> bool:
-    """Whether expressions name columns, and only such of enclosing queries (their aggregate would be that query's)."""
-    nodes = [node for expr in exprs for node in walk(expr)]
-    outer = any(isinstance(node, Param) and node.index >= OUTER_PARAM for node in nodes)
-    return outer and not any(isinstance(node, Col) for node in nodes)
-
-
 def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Bound | None = None) -> SortItem:
     """A sort key with PostgreSQL's place for NULLs: last ascending, first descending."""
     if expr is None:
@@ -749,7 +773,7 @@ def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Bound | None = None) -
 
 def resolve_column(statement: Statement, scope: Scope, node: ast.ColumnRef) -> Bound:
     """The column a name means, in this scope or an enclosing one (then a parameter)."""
-    if len(node.parts) > 2 and node.parts[-3] not in ("public", "pg_catalog", "information_schema"):
+    if len(node.parts) > 2 and not statement.has_schema(node.parts[-3]):
         raise _no_column(scope, node)
     chain: list[Scope] = []
     current: Scope | None = scope
@@ -759,7 +783,11 @@ def resolve_column(statement: Statement, scope: Scope, node: ast.ColumnRef) -> B
         if len(distinct) > 1:
             raise sql_error("42702", f'column reference "{node.parts[-1]}" is ambiguous', position=node.pos)
         if found:
+            if chain and chain[-1].host is not None and isinstance(found[0].col, Col):
+                chain[-1].host.positions.setdefault(found[0].col.id, node.pos)
             return _through(statement, chain, found[0].col)
+        if len(node.parts) == 2 and current.has_table(node.parts[0]):
+            break  # the table hides one of the same name further out
         chain.append(current)
         current = current.parent
     row = whole_row(statement, scope, node.parts[0]) if len(node.parts) == 1 else None
@@ -777,15 +805,19 @@ def whole_row(statement: Statement, scope: Scope, table: str) -> Bound | None:
         current = current.parent
     if current is None or not table:
         return None
-    fields = tuple(_through(statement, chain, c.col) for c in current.columns if c.table == table)
-    names = tuple(c.name for c in current.columns if c.table == table)
-    type_ = type_of_row(statement, [c for c in current.columns if c.table == table])
+    fields = tuple(
+        _through(statement, chain, c.col) for c in current.columns if c.table == table and c.listed
+    )
+    names = tuple(c.name for c in current.columns if c.table == table and c.listed)
+    type_ = type_of_row(statement, [c for c in current.columns if c.table == table and c.listed])
     row = MakeArray(type_, fields, names)
     mark = current.marks.get(table)
     if mark is not None:
         missing = IsTest(BOOL, _through(statement, chain, mark), "NULL", False)
         return Case(type_, ((missing, Const(type_, None)),), row)
-    for column, field in zip((c for c in current.columns if c.table == table), fields, strict=True):
+    for column, field in zip(
+        (c for c in current.columns if c.table == table and c.listed), fields, strict=True
+    ):
         if isinstance(column.col, Col) and not column.col.nullable:
             return Case(type_, ((IsTest(BOOL, field, "NULL", False), Const(type_, None)),), row)
     return row
@@ -805,17 +837,18 @@ def _through(statement: Statement, chain: list[Scope], col: Bound) -> Bound:
     if not isinstance(col, Col):
         return transform(col, lambda e: _through(statement, chain, e) if isinstance(e, Col) else None)
     top = chain[-1]
-    known = top.outer.get(col.id)
-    if known is None:
-        known = top.outer[col.id] = (col, statement.new_outer())
-    return Param(col.type, known[1])
+    if top.parent is not None and top.parent.forbidden:
+        table = next((c.table for c in top.parent.columns if c.col == col), "")
+        detail = "The combining JOIN type must be INNER or LEFT for a LATERAL reference."
+        raise sql_error("42P10", f'invalid reference to FROM-clause entry for table "{table}"', detail=detail)
+    return top.handed_down(statement, col)
 
 
 def _no_column(scope: Scope, node: ast.ColumnRef) -> TxndbError:
     if len(node.parts) > 4:
         message = f"improper qualified name (too many dotted names): {'.'.join(node.parts)}"
         return sql_error("42601", message, position=node.pos)
-    if len(node.parts) > 2 and node.parts[-3] not in ("public", "pg_catalog", "information_schema"):
+    if len(node.parts) > 2 and all(s.schemas.get(node.parts[-2]) != node.parts[-3] for s in scope.outwards()):
         table = node.parts[-2]
         return sql_error(
             "42P01",

@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from typing import Protocol
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc, is_rowid
+from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.calls import routine_in_from
-from txndb.sql.plan.coerce import unify
-from txndb.sql.plan.expr import Bound, Coalesce, Col, Const, SetCall
+from txndb.sql.plan.expr import Bound, Col, Const, SetCall
 from txndb.sql.plan.fields import spread_rows
+from txndb.sql.plan.joins import bind_join, joined, looks_back
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.logical import (
-    Apply,
-    Filter,
     FunctionScan,
-    Join,
     Logical,
     Project,
     Scan,
@@ -30,6 +30,7 @@ from txndb.sql.plan.logical import (
     is_volatile_plan,
 )
 from txndb.sql.plan.recursion import bind_recursive, names_itself, reference
+from txndb.sql.plan.sampling import sampled
 from txndb.sql.plan.scope import Change, Common, Scope, ScopeColumn, Statement
 from txndb.sql.plan.sets import beside
 from txndb.sql.plan.views import bind_view
@@ -61,35 +62,11 @@ def bind_from(binder: QueryBinder, items: tuple[ast.FromItem, ...], scope: Scope
     """All FROM items, cross-joined into `scope`; without any: one row without columns."""
     plan: Logical | None = None
     for item in items:
-        plan = _add_item(binder, plan, item, scope, "INNER")
+        names, lateral = scope.beside(), Scope(scope)
+        right = bind_item(binder, item, names, lateral if plan is not None and looks_back(item) else None)
+        scope.merge(names)
+        plan = right if plan is None else joined(binder.st, "INNER", plan, right, [], lateral)
     return plan if plan is not None else ValuesRows((), ((),))
-
-
-def _add_item(
-    binder: QueryBinder, plan: Logical | None, item: ast.FromItem, scope: Scope, kind: str
-) -> Logical:
-    """Bind one item and cross-join it, or apply it per row if it refers to the items before it."""
-    if plan is not None and _looks_back(item):
-        inner = Scope(scope)
-        names = scope.beside()
-        right = bind_item(binder, item, names, inner)
-        scope.merge(names, position=item.pos)
-        if inner.outer:
-            columns = (*plan.columns, *right.columns)
-            how = "lateral-left" if kind == "LEFT" else "lateral"
-            return Apply(columns, plan, right, how, tuple(inner.outer.values()))  # type: ignore[arg-type]
-    else:
-        names = scope.beside()
-        right = bind_item(binder, item, names, None)
-        scope.merge(names, position=item.pos)
-    if plan is None:
-        return right
-    return Join((*plan.columns, *right.columns), "INNER", plan, right, ())
-
-
-def _looks_back(item: ast.FromItem) -> bool:
-    """Whether it, or an item that it joins, may refer to the items before it."""
-    return getattr(item, "lateral", False) or isinstance(item, ast.FunctionRef | ast.Join)
 
 
 def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
@@ -97,6 +74,9 @@ def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Sc
     match item:
         case ast.TableRef():
             return _table(binder, item, scope)
+        case ast.SampledTable():
+            exprs = binder.exprs(scope.beside(), "functions in FROM")
+            return sampled(exprs, item, _table(binder, item.table, scope))
         case ast.SubqueryRef():
             plan, names = binder.bind_query(item.query, lateral or scope.beside())
             alias = item.alias.name if item.alias else ""
@@ -110,7 +90,7 @@ def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Sc
 
 
 def _name_columns(
-    scope: Scope, alias: str, names: list[str], cols: list[Col], given: ast.Alias | None, position: int
+    scope: Scope, alias: str, names: list[str], cols: Sequence[Bound], given: ast.Alias | None, position: int
 ) -> None:
     if given is not None and given.columns:
         if len(given.columns) > len(names):
@@ -130,13 +110,14 @@ def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
             return _common_table(binder, item, scope, found)
     relation = st.find_relation(item.name)
     alias = item.alias.name if item.alias else item.name.name
+    scope.schemas[alias] = "" if item.alias else item.name.schema or _schema_of(st, relation)
     if isinstance(relation, VirtualTable):
         cols = [st.new_col(type_by_oid(c.type_oid), c.name, not c.not_null) for c in relation.columns]
         st.system_scans.append((relation, frozenset(col.id for col in cols)))
         before = len(scope.columns)
         _name_columns(scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):
-            named.starred = not column.hidden
+            named.starred = named.listed = not column.hidden
         return VirtualScan(tuple(cols), relation, alias)
     if isinstance(relation, ViewDesc | SequenceDesc):
         if isinstance(relation, ViewDesc):
@@ -152,6 +133,13 @@ def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
         if is_rowid(stored):
             scope.marks[alias] = col
     return scan
+
+
+def _schema_of(st: Statement, relation: Relation | VirtualTable) -> str:
+    if isinstance(relation, VirtualTable):
+        return relation.schema
+    schema = st.catalog.noting(None).by_id(relation.schema_id)  # it was noted by its name
+    return schema.name if schema is not None else ""
 
 
 def _sequence_row(binder: QueryBinder, sequence: SequenceDesc) -> tuple[Logical, list[str]]:
@@ -216,6 +204,9 @@ def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common:
     names = [*cte.columns, *names[len(cte.columns) :]]
     alias = item.alias.name if item.alias else item.name.name
     _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
+    if recursion is not None:  # the columns of SEARCH and CYCLE are not the second query's to give
+        for column in scope.columns[len(scope.columns) - recursion.added :]:
+            column.starred, column.listed = False, False
     return plan
 
 
@@ -259,6 +250,8 @@ def bind_common(binder: QueryBinder, cte: ast.CommonTable, scope: Scope) -> tupl
     try:
         if cte.recursive and names_itself(cte):
             return bind_recursive(binder, cte, scope.beside())
+        if cte.search or cte.cycle:
+            raise sql_error("42601", "WITH query is not recursive", position=cte.pos)
         assert isinstance(cte.query, ast.Query)  # see `Statement.define`
         return binder.bind_query(cte.query, scope.beside())
     finally:
@@ -292,12 +285,23 @@ def _changed_rows(binder: QueryBinder, common: Common, position: int) -> tuple[L
     return WorkingRows(columns, change.number), [column.name for column in change.plan.output]
 
 
+def _must_all_return_sets(st: Statement, item: ast.FunctionRef) -> None:
+    for call in (item.call, *item.beside):
+        if not isinstance(call, ast.FunctionCall) or not fns.is_set_returning(
+            st, call.name[-1], len(call.args)
+        ):
+            message = "ROWS FROM with several functions takes built-in ones that return sets only"
+            raise FeatureNotSupportedError(message, position=call.pos)
+
+
 def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral: Scope | None) -> Logical:
     st = binder.st
     call = item.call
     name = call.name if isinstance(call, ast.SqlValueFunction) else call.name[-1]
     alias = item.alias.name if item.alias else name
     exprs = binder.exprs(lateral or scope.beside(), "functions in FROM")
+    if item.beside:
+        _must_all_return_sets(st, item)
     own, output = routine_in_from(exprs, item) or (None, "")
     if isinstance(call, ast.SqlValueFunction) or not (
         isinstance(own, SetCall) if own else fns.is_set_returning(st, name, len(call.args))
@@ -309,7 +313,7 @@ def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral:
         plan: Logical = Project(tuple(cols), exprs.take_applies(ValuesRows((), ((),))), tuple(made))
         names = [alias]
     else:
-        calls = fns.lockstep_calls(call, item.beside)
+        calls = [one for each in (call, *item.beside) for one in fns.lockstep_calls(each, ())]
         if isinstance(own, SetCall):
             bound = [(own.maker, own.args, list(own.results))]
         elif item.definitions:
@@ -344,111 +348,12 @@ def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral:
 
 
 def _join(binder: QueryBinder, item: ast.Join, scope: Scope, before: Scope | None) -> Logical:
-    """`before`: what its lateral items may look into beside the join itself."""
-    left_scope = scope.beside()
-    left = bind_item(binder, item.left, left_scope, before if _looks_back(item.left) else None)
-    kind = "INNER" if item.kind == "CROSS" else item.kind
-    right_item = item.right
-    lateral = getattr(right_item, "lateral", False) or isinstance(right_item, ast.FunctionRef)
-    if lateral and kind in ("INNER", "LEFT"):
-        joined = (before or scope).beside()
-        joined.merge(left_scope)
-        plan = _add_item(binder, left, right_item, joined, kind)
-        if isinstance(plan, Apply):
-            return _lateral_condition(binder, item, scope, joined, plan, kind)
-        assert isinstance(plan, Join)
-        right, right_scope = plan.right, scope.beside()
-        right_scope.tables = joined.tables[len(left_scope.tables) :]
-        right_scope.columns = joined.columns[len(left_scope.columns) :]
+    plan, names = bind_join(binder, partial(bind_item, binder), item, scope, before)
+    if item.alias is None:
+        scope.merge(names)
     else:
-        right_scope = scope.beside()
-        right = bind_item(binder, right_item, right_scope, before if _looks_back(right_item) else None)
-    merged = scope.beside()
-    merged.merge(left_scope)
-    merged.merge(right_scope, position=item.pos)
-    using = item.using
-    if item.natural:
-        rights = {c.name for c in right_scope.columns if c.starred}
-        using = tuple(c.name for c in left_scope.columns if c.starred and c.name in rights)
-    conditions: list[Bound] = []
-    extra: list[ScopeColumn] = []
-    for name in using:
-        condition, column = _using(binder, name, left_scope, right_scope, kind, item.pos)
-        conditions.append(condition)
-        extra.append(column)
-    exprs = binder.exprs(merged, "JOIN conditions")
-    if item.on is not None:
-        conditions.append(exprs.bind_condition(item.on, "JOIN/ON"))
-    if exprs.applies and kind != "INNER":
-        left = exprs.take_applies(left) if not any(outer for *_, outer in exprs.applies) else left
-        if exprs.applies:
-            raise FeatureNotSupportedError("a correlated subquery in an outer join's ON", position=item.pos)
-    plan = Join((*left.columns, *right.columns), kind, left, right, tuple(conditions))
-    if exprs.applies:
-        plan = _inner_with_subqueries(exprs, left, right, conditions)
-    merged.columns = [*extra, *merged.columns]
-    if item.alias is not None:
-        names = [c.name for c in merged.columns if c.starred]
-        cols = [c.col for c in merged.columns if c.starred]
+        shown = [column for column in names.columns if column.starred]
         _name_columns(
-            scope, item.alias.name, names, [c for c in cols if isinstance(c, Col)], item.alias, item.pos
+            scope, item.alias.name, [c.name for c in shown], [c.col for c in shown], item.alias, item.pos
         )
-    else:
-        scope.merge(merged)
     return plan
-
-
-def _inner_with_subqueries(
-    exprs: ExprBinder, left: Logical, right: Logical, conditions: list[Bound]
-) -> Logical:
-    plan = exprs.take_applies(Join((*left.columns, *right.columns), "INNER", left, right, ()))
-    return Filter(plan.columns, plan, tuple(conditions))
-
-
-def _lateral_condition(
-    binder: QueryBinder, item: ast.Join, scope: Scope, joined: Scope, plan: Logical, kind: str
-) -> Logical:
-    scope.merge(joined, position=item.pos)
-    if item.on is None or (isinstance(item.on, ast.Literal) and item.on.value is True):
-        return plan
-    if kind == "LEFT":
-        raise FeatureNotSupportedError(
-            "LEFT JOIN LATERAL with a condition other than true", position=item.on.pos
-        )
-    own = scope.beside()
-    own.merge(joined)
-    exprs = binder.exprs(own, "JOIN conditions")
-    condition = exprs.bind_condition(item.on, "JOIN/ON")
-    plan = exprs.take_applies(plan)
-    return Filter(plan.columns, plan, (condition,))
-
-
-def _using(
-    binder: QueryBinder, name: str, left: Scope, right: Scope, kind: str, position: int
-) -> tuple[Bound, ScopeColumn]:
-    """One USING column: the equality, and the merged column; the two originals lose their unqualified name."""
-    sides: list[ScopeColumn] = []
-    for side, word in ((left, "left"), (right, "right")):
-        found = side.lookup((name,))
-        if not found:
-            raise sql_error(
-                "42703",
-                f'column "{name}" specified in USING clause does not exist in {word} table',
-            )
-        if len(found) > 1:
-            raise sql_error(
-                "42702",
-                f'common column name "{name}" appears more than once in {word} table',
-            )
-        sides.append(found[0])
-    a, b = sides
-    condition = fns.make_operator(binder.st, "=", a.col, b.col)
-    for entry in sides:
-        entry.unqualified = entry.starred = False
-    pair = unify(binder.st, [a.col, b.col], "JOIN/USING", positions=[position, position])
-    merged: Bound = pair[1] if kind == "RIGHT" else pair[0]
-    if kind == "FULL":
-        merged = Coalesce(pair[0].type, tuple(pair))
-    elif kind == "INNER" and not isinstance(merged, Col) and isinstance(pair[1], Col):
-        merged = pair[1]
-    return condition, ScopeColumn(name, "", merged)

@@ -14,7 +14,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
-from txndb.sql.plan.bind_expr import ExprBinder, sort_item, start_of, target_places
+from txndb.sql.plan.bind_expr import ExprBinder, row_fields, sort_item, start_of, target_places
 from txndb.sql.plan.bind_from import bind_from
 from txndb.sql.plan.coerce import coerce, common_type, type_display, unify
 from txndb.sql.plan.expr import (
@@ -53,6 +53,7 @@ from txndb.sql.plan.logical import (
 )
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.sets import add_sets, contains_set
+from txndb.sql.plan.subqueries import Beforehand, columns_read
 from txndb.sql.plan.views import star_text
 from txndb.sql.plan.windows import add_windows, named_windows
 from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType
@@ -64,6 +65,10 @@ class _Target(msgspec.Struct):
     name: str
     expr: Bound
     node: ast.Expr
+
+    def is_written(self, node: ast.Expr) -> bool:
+        """Whether that is its text; a star is the text of none of its columns."""
+        return self.node == node and not isinstance(node, ast.Star | ast.FieldSelect)
 
 
 class QueryBinder:
@@ -86,13 +91,13 @@ class QueryBinder:
         self.st.define(query.with_, scope)
         try:
             plan, names = self._bind_body(query, scope, keep_unknown=keep_unknown)
+            if query.with_ties:  # the rows are chosen before the sort keys are cut off
+                query = msgspec.structs.replace(query, limit=None)
+            if query.limit is not None or query.offset is not None:
+                plan = self._limit(query, plan, scope)
         finally:
             for _ in query.with_:
                 self.st.ctes.pop()
-        if query.with_ties:  # the rows are chosen before the sort keys are cut off
-            query = msgspec.structs.replace(query, limit=None)
-        if query.limit is not None or query.offset is not None:
-            plan = self._limit(query, plan, scope)
         return plan, names
 
     def _bind_body(
@@ -125,34 +130,35 @@ class QueryBinder:
         rank = WindowCall(INT8, "rank", (), None, None, (), order, Frame())
         column = self.st.new_col(INT8, "rank")
         ranked = Window((*plan.columns, column), plan, (rank,))
-        bounds = self._limit(query, plan, scope)
-        assert isinstance(bounds, Limit) and bounds.limit is not None
-        last = bounds.limit
-        if bounds.offset is not None:
-            last = fns.make_operator(self.st, "+", last, bounds.offset)
+        first = Beforehand()
+        last, offset = self._bounds(query, scope, first)
+        assert last is not None
+        if last == Const(INT8, None):
+            raise sql_error("2201W", "row count cannot be null in FETCH FIRST ... WITH TIES clause")
+        if offset is not None:
+            last = fns.make_operator(self.st, "+", last, offset)
         wanted = fns.make_operator(self.st, "<=", column, last)
-        return Project(plan.columns, Filter(ranked.columns, ranked, (wanted,)), plan.columns)
+        return Project(plan.columns, first.around(Filter(ranked.columns, ranked, (wanted,))), plan.columns)
 
     def _limit(self, query: ast.Query, plan: Logical, scope: Scope) -> Logical:
-        bound: list[Bound | None] = []
+        first = Beforehand()
+        limited = first.around(Limit(plan.columns, plan, *self._bounds(query, scope, first)))
+        return limited if isinstance(limited, Limit) else Project(plan.columns, limited, plan.columns)
+
+    def _bounds(self, query: ast.Query, scope: Scope, first: Beforehand) -> list[Bound | None]:
+        """LIMIT and OFFSET."""
+        bounds: list[Bound | None] = []
         for node, clause in ((query.limit, "LIMIT"), (query.offset, "OFFSET")):
             if node is None:
-                bound.append(None)
+                bounds.append(None)
                 continue
             exprs = self.exprs(scope, clause)
             expr = exprs.bind_as(node, INT8, "a")
-            for col in columns_of(expr):
-                if exprs.applies:
-                    raise FeatureNotSupportedError(
-                        f"a subquery in {clause} is not supported", position=node.pos
-                    )
-                raise sql_error(
-                    "42P10",
-                    f"argument of {clause} must not contain variables",
-                    position=exprs.positions.get(col, node.pos),
-                )
-            bound.append(expr)
-        return Limit(plan.columns, plan, *bound)
+            for col in columns_read(exprs, expr):
+                message = f"argument of {clause} must not contain variables"
+                raise sql_error("42P10", message, position=exprs.positions.get(col.id, node.pos))
+            bounds.append(first.value(exprs, expr) if exprs.applies else expr)
+        return bounds
 
     def bind_values(
         self, body: ast.Values, scope: Scope, targets: list[SqlType] | None = None
@@ -347,7 +353,7 @@ class SelectBinder:
         grouped = bool(select.group_by) or having is not None
         exprs = [t.expr for t in targets] + [i.expr for i in items] + on
         exprs += [having] if having is not None else []
-        if grouped or any(map(needs_grouping, exprs)):
+        if grouped or self.exprs.for_subqueries or any(map(needs_grouping, exprs)):
             if self.query.locking:
                 what = "GROUP BY clause" if select.group_by else "HAVING clause"
                 if not grouped:
@@ -461,10 +467,13 @@ class SelectBinder:
         if len(star.qualifier) > 1 and not self.st.has_schema(star.qualifier[-2]):
             table = star.qualifier[-1]
             raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=star.pos)
-        found = expand_star(self.scope, star)
+        table = star.qualifier[-1] if star.qualifier else ""
+        scope = next((s for s in self.scope.outwards() if table and s.has_table(table)), self.scope)
+        found = expand_star(scope, star)
+        if scope is not self.scope:
+            found = list(zip((name for name, _ in found), row_fields(self.exprs.bind(star)), strict=True))
         if self.st.stars is not None:
-            table = star.qualifier[-1] if star.qualifier else ""
-            columns = [c for c in self.scope.columns if (c.table == table if table else c.starred)]
+            columns = [c for c in scope.columns if (c.table == table and c.listed if table else c.starred)]
             self.st.stars[star.pos] = star_text(columns)
         return [_Target(name, expr, star) for name, expr in found]
 
@@ -473,6 +482,8 @@ class SelectBinder:
         items = []
         for key in self.query.order_by:
             expr = self._output_expr(key.expr, names, targets, "ORDER BY")
+            if expr is None and self.exprs.applies:  # as in GROUP BY
+                expr = next((t.expr for t in targets if t.is_written(key.expr)), None)
             items.append(sort_item(self.exprs, key, expr))
         return items
 
@@ -494,6 +505,8 @@ class SelectBinder:
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return self.exprs.bind(node)
         key = self._output_expr(node, [t.name for t in targets], targets, "GROUP BY")
+        if key is None:  # subqueries that are written alike would be bound as two
+            key = next((t.expr for t in targets if t.is_written(node) and self.exprs.applies), None)
         if key is None:
             binder = self.queries.exprs(self.scope, "GROUP BY")
             binder.sets_allowed = True
@@ -647,7 +660,7 @@ def expand_star(scope: Scope, star: ast.Star) -> list[tuple[str, Bound]]:
     table = star.qualifier[-1]
     if not scope.has_table(table):
         raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=star.pos)
-    return [(c.name, c.col) for c in scope.columns if c.table == table]
+    return [(c.name, c.col) for c in scope.columns if c.table == table and c.listed]
 
 
 def output_name(node: ast.Expr) -> str:

@@ -505,11 +505,12 @@ def conjuncts(expr: Bound | None) -> list[Bound]:
 class MemberSet:
     """The result of a subquery in IN or = ANY: hashed non-NULL members, and whether NULL was among them."""
 
-    __slots__ = ("has_null", "members")
+    __slots__ = ("_with_nulls", "has_null", "members")
 
     def __init__(self, values: list[Any]) -> None:
         self.members = {v if v == v else "NaN" for v in values if v is not None}
         self.has_null = any(v is None for v in values)
+        self._with_nulls: list[Any] | None = None
 
     def test(self, value: Any) -> bool | None:
         """`value IN (members)` in three-valued logic."""
@@ -518,3 +519,15 @@ class MemberSet:
         if (value if value == value else "NaN") in self.members:
             return True
         return None if self.has_null else False
+
+    def test_row(self, row: tuple[Any, ...]) -> bool | None:
+        """The same where the members are rows: unknown if one differs from `row` by NULLs only."""
+        if self._with_nulls is None:
+            self._with_nulls = [member for member in self.members if None in member]
+        whole = None not in row
+        if whole and row in self.members:
+            return True
+        for member in self._with_nulls if whole else self.members:
+            if all(a is None or b is None or a == b for a, b in zip(row, member, strict=True)):
+                return None
+        return False

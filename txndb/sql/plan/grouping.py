@@ -40,6 +40,8 @@ def group(
 
     Subqueries used inside aggregates or keys run below the aggregation, the others above it.
     """
+    count = len(exprs)
+    exprs = [*exprs, *binder.for_subqueries.values()]
     plan = _lower_applies(binder, plan, keys, exprs)
     if sets is None:
         varied = [
@@ -71,14 +73,19 @@ def group(
 
     made_of = {id(expr): transform(expr, replace) for expr in exprs}  # an output that is sorted by stays one
     rewritten = [made_of[id(expr)] for expr in exprs]
+    # Subqueries read their aggregates, and the keys, which grouping sets give as other columns.
+    read = dict(zip(binder.for_subqueries, rewritten[count:], strict=True))
+    if binder.applies:
+        read |= {
+            k: c for k, c in zip(keys, key_cols, strict=True) if isinstance(k, Col) and k not in made.columns
+        }
+    if read:
+        made = Project((*made.columns, *read), made, (*made.columns, *read.values()))
     known = {c.id for c in made.columns}
     known |= {col.id for col, *_ in binder.applies if col is not None}
-    for expr in rewritten:
+    for expr in [*rewritten, *(col for *_, outer in binder.applies for col, _ in outer)]:
         _check_grouped(expr, known, binder, plan)
-    for _, _, _, outer in binder.applies:
-        for col, _ in outer:
-            _check_grouped(col, known, binder, plan)
-    return binder.take_applies(made), rewritten
+    return binder.take_applies(made), rewritten[:count]
 
 
 def _found(exprs: list[Bound], kind: type[N]) -> list[N]:
@@ -129,6 +136,11 @@ def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Bound], exprs: 
                 inside |= columns_of(node).keys()
     above = [a for a in binder.applies if a[0] is None or a[0].id not in inside]
     binder.applies = [a for a in binder.applies if a[0] is not None and a[0].id in inside]
+    for column in [
+        column for *_, outer in binder.applies for column, _ in outer if column in binder.for_subqueries
+    ]:
+        message = "aggregate functions are not allowed in GROUP BY"
+        raise sql_error("42803", message, position=binder.positions[column.id])
     plan = binder.take_applies(plan)
     binder.applies = above
     return plan

@@ -225,6 +225,8 @@ class Apply(Logical, frozen=True, eq=False):
     outer: tuple[tuple[Col, int], ...]
     param: int | None = None
     first: bool = False
+    may_fail: bool = False
+    """An error that comes of the data is the column's value, for whoever reads it."""
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.input, self.subplan)
@@ -233,8 +235,8 @@ class Apply(Logical, frozen=True, eq=False):
         made = self.columns[len(self.input.columns) :]
         if self.kind.startswith("lateral"):
             made = inputs[1].columns
-        return Apply(
-            (*inputs[0].columns, *made), inputs[0], inputs[1], self.kind, self.outer, self.param, self.first
+        return msgspec.structs.replace(
+            self, columns=(*inputs[0].columns, *made), input=inputs[0], subplan=inputs[1]
         )
 
 

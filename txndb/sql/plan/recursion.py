@@ -6,6 +6,7 @@ The second query reads, under the common table's own name, the rows that the las
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import takewhile
 from typing import Protocol
 
 import msgspec
@@ -31,6 +32,8 @@ class Recursion(msgspec.Struct):
     number: int
     parent: Scope | None
     uses: int = 0
+    added: int = 0
+    """How many of the columns are those of SEARCH and CYCLE."""
 
 
 class QueryBinder(Protocol):
@@ -149,6 +152,7 @@ def _rounds(
         base, names, second = trail.extended(base), [*names, *trail.names], trail.passing_on(second)
     columns = tuple(st.new_col(c.type, name) for c, name in zip(base.columns, names, strict=False))
     recursion = Recursion(table, names, columns, len(st.recursions) + st.recursions_done, scope.parent)
+    recursion.added = len(trail.names)
     st.recursions.append(recursion)
     try:
         step, _ = binder.bind_operand(second, scope)
@@ -185,7 +189,10 @@ def reference(st: Statement, recursion: Recursion, scope: Scope, position: int) 
     if recursion.uses > 1:
         message = f'recursive reference to query "{name}" must not appear more than once'
         raise sql_error("42P19", message, position=position)
-    if scope.parent is not recursion.parent:
+    if any(
+        inner.host
+        for inner in takewhile(lambda inner: inner.parent is not recursion.parent, scope.outwards())
+    ):
         message = f'recursive reference to query "{name}" must not appear within a subquery'
         raise sql_error("42P19", message, position=position)
     columns = tuple(st.new_col(c.type, c.name) for c in recursion.columns)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -26,6 +26,8 @@ class ScopeColumn(msgspec.Struct):
     col: Bound
     unqualified: bool = True
     starred: bool = True
+    listed: bool = True
+    """Whether it is one of `table.*`."""
 
 
 class Common(msgspec.Struct):
@@ -82,6 +84,8 @@ class Statement:
         """In a function: what names mean beside columns (`variables.Variables`)."""
         self.calls = False
         """Whether an expression waits in its midst: for a user's function, or a subquery (`exec.bridge`)."""
+        self.may_fail: set[int] = set()
+        """Columns of subqueries whose errors are raised only where they are read (`subqueries.where_reached`)."""
         self.may_write = False
         """Whether it calls a volatile function of a user's."""
         self.stars: dict[int, str] | None = None
@@ -227,8 +231,14 @@ def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Na
 class Scope:
     """The columns of a FROM clause; `parent` is the enclosing query's scope."""
 
-    def __init__(self, parent: Scope | None = None) -> None:
+    def __init__(self, parent: Scope | None = None, host: Any = None) -> None:
         self.parent = parent
+        self.host = host
+        """Of a subquery in an expression: the binder of that."""
+        self.forbidden = False
+        """Its names are seen and may not be used: the left side of a RIGHT or FULL JOIN, from the right one."""
+        self.schemas: dict[str, str] = {}
+        """By table of FROM: the schema that may qualify it, "" for one with an alias."""
         self.columns: list[ScopeColumn] = []
         self.tables: list[str] = []
         self.marks: dict[str, Col] = {}
@@ -238,11 +248,24 @@ class Scope:
 
     def beside(self) -> Scope:
         """Another scope of the same query: what it reads of the parent, the query reads."""
-        made = Scope(self.parent)
+        made = Scope(self.parent, self.host)
         made.outer = self.outer
         return made
 
-    def add_table(self, alias: str, names: list[str], cols: list[Col], *, position: int = 0) -> None:
+    def outwards(self) -> Iterator[Scope]:
+        """Itself and the enclosing ones."""
+        scope: Scope | None = self
+        while scope is not None:
+            yield scope
+            scope = scope.parent
+
+    def handed_down(self, st: Statement, column: Col) -> Param:
+        """A column of the parent as this query reads it."""
+        if column.id not in self.outer:
+            self.outer[column.id] = column, st.new_outer()
+        return Param(column.type, self.outer[column.id][1])
+
+    def add_table(self, alias: str, names: list[str], cols: Sequence[Bound], *, position: int = 0) -> None:
         """A FROM item under one alias."""
         if alias and alias in self.tables:
             raise sql_error("42712", f'table name "{alias}" specified more than once')
@@ -257,6 +280,7 @@ class Scope:
                 raise sql_error("42712", f'table name "{table}" specified more than once')
         self.tables += other.tables
         self.marks |= other.marks
+        self.schemas |= other.schemas
         self.columns += other.columns
 
     def lookup(self, parts: tuple[str, ...]) -> list[ScopeColumn]:
@@ -264,6 +288,8 @@ class Scope:
         if len(parts) == 1:
             return [c for c in self.columns if c.name == parts[0] and c.unqualified]
         table, name = parts[-2], parts[-1]
+        if len(parts) > 4 or (len(parts) > 2 and self.schemas.get(table, parts[-3]) != parts[-3]):
+            return []
         return [c for c in self.columns if c.name == name and c.table == table]
 
     def has_table(self, alias: str) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.sql.exec.codegen import Batch, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.memory import Hold
@@ -65,7 +65,19 @@ class Apply(Operator):
     """A subplan per row, memoised by the outer values it reads: by their form too where equal ones may have several.
     With `again` it is run for each row."""
 
-    __slots__ = ("again", "first", "forms", "input", "keyed", "kind", "outer", "slots", "subplan", "width")
+    __slots__ = (
+        "again",
+        "first",
+        "forms",
+        "input",
+        "keyed",
+        "kind",
+        "may_fail",
+        "outer",
+        "slots",
+        "subplan",
+        "width",
+    )
 
     def __init__(
         self,
@@ -79,7 +91,10 @@ class Apply(Operator):
         again: bool,
         first: int | None = None,
         keyed: KeyedRows | None = None,
+        may_fail: bool = False,
     ) -> None:
+        self.may_fail = may_fail
+        """See `logical.Apply`."""
         self.first = first
         """The place of the parameter that has its value before the input runs."""
         self.keyed = keyed
@@ -104,13 +119,26 @@ class Apply(Operator):
         with x.holding() as hold:
             async for batch in self.input.batches(x):
                 if keyed is not None and len(memo) + len(batch) > keyed.after:
-                    if await keyed.read(x, hold, memo):
-                        yield await keyed.answer(x, batch, memo)
+                    if (out := await self._by_key(keyed, x, hold, batch, memo)) is not None:
+                        yield out
                         continue
                     keyed = None
                 out = await self._each(x, batch, memo)
                 if out:
                     yield out
+
+    async def _by_key(
+        self, keyed: KeyedRows, x: ExecContext, hold: Hold, batch: Rows, memo: dict[Any, Any]
+    ) -> Rows | None:
+        """None where it has to go row by row."""
+        try:
+            return await keyed.answer(x, batch, memo) if await keyed.read(x, hold, memo) else None
+        except SqlError as error:
+            if not _comes_of_data(error):
+                raise
+            memo.clear()  # it may be of a row that no outer one asks for
+            hold.clear()
+            return None
 
     async def _each(self, x: ExecContext, batch: Rows, memo: dict[Any, Any]) -> Rows:
         """Row by row."""
@@ -122,7 +150,12 @@ class Apply(Operator):
             if token in memo and not self.again:
                 value = memo[token]
             else:
-                value = memo[token] = await self._run(x, key)
+                try:
+                    value = memo[token] = await self._run(x, key)
+                except SqlError as error:
+                    if not (self.may_fail and _comes_of_data(error)):
+                        raise
+                    value = memo[token] = error.with_traceback(None)
                 await x.give_way(1)
             if not lateral:
                 out.append((*row, value))
@@ -153,6 +186,10 @@ class Apply(Operator):
             return rows[0][0] if rows else None
         values = [r[0] for r in rows]
         return MemberSet(values) if self.kind == "set" else values
+
+
+def _comes_of_data(error: SqlError) -> bool:
+    return error.code[:2] in ("21", "22")
 
 
 def _memo_key(key: Row, forms: bool) -> Any:
