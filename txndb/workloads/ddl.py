@@ -8,7 +8,7 @@ the others read and write, through whatever indexes there are, and at times chan
 
 The checker is `txndb.checkers.schema`. Besides, an error that only a wrong catalogue explains is a finding of its
 own: an unknown table or column, a unique violation (values are unique), a unique index that was made over duplicates.
-Beside all that there are foreign keys (`txndb.workloads.kin`).
+Beside all that there are foreign keys (`txndb.workloads.kin`), and indexes built concurrently (`tags`).
 """
 
 from __future__ import annotations
@@ -24,11 +24,12 @@ from txndb.errors import TxndbError
 from txndb.workloads.api import GaveUpError, SqlClient
 from txndb.workloads.forms import Forms
 from txndb.workloads.kin import Kin
+from txndb.workloads.tags import Tags
 
 KEYS: Final = 6
 DAWDLE_S: Final = 6.0
 _FORMS_SHARE: Final = 0.1
-_KIN_SHARE: Final = 0.15
+_BESIDE_SHARE: Final = 0.15
 _EVERYTHING: Final = "SELECT * FROM items ORDER BY k"
 _PUT: Final = (
     "INSERT INTO items (k, v, g) VALUES ($1, $2, $3) "
@@ -66,6 +67,7 @@ class Ddl:
         self._problems: list[str] = []
         self._forms = Forms(Random(rng.random()))
         self._kin = Kin(Random(rng.random()))
+        self._tags = Tags(Random(rng.random()))
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single(
@@ -80,6 +82,7 @@ class Ddl:
             await client.single(f"ALTER TABLE items SPLIT AT VALUES ({2 * i + 1})")
         await self._forms.set_up(client)
         await self._kin.set_up(client)
+        await self._tags.set_up(client)
 
     async def operate(self, client: SqlClient) -> None:
         rng = client.rng
@@ -93,16 +96,18 @@ class Ddl:
             await self._write(client)
         if self._forms.rng.random() < _FORMS_SHARE:
             await self._forms.change(client)
-        draw = self._kin.rng.random()
-        if draw < _KIN_SHARE:
-            await self._kin.change(client)
-        elif draw > 1 - _KIN_SHARE / 4:
-            await self._kin.compare(client)
+        for beside in (self._kin, self._tags):
+            draw = beside.rng.random()
+            if draw < _BESIDE_SHARE:
+                await beside.change(client)
+            elif draw > 1 - _BESIDE_SHARE / 4:
+                await beside.compare(client)
 
     async def read_all(self, client: SqlClient) -> None:
         await self._look(client, 2)
         await self._forms.compare(client)
         await self._kin.compare(client)
+        await self._tags.compare(client)
 
     def split_statement(self, rng: Random) -> str:
         return f"ALTER TABLE items SPLIT AT VALUES ({rng.randrange(-1, KEYS + 1)})"
@@ -113,6 +118,7 @@ class Ddl:
             self._problems
             + self._forms.problems
             + self._kin.problems
+            + self._tags.problems
             + (problems if real_time else [p for p in problems if not p.startswith("4:")])
         )
 

@@ -1,0 +1,86 @@
+"""Indexes that are built concurrently, under traffic: what one of them finds is what a scan finds.
+
+A table beside those of another workload. Its rows come, change, move and go, at both isolation levels, while an
+inverted index and a unique one over an expression are built, cut short by faults, taken up again and dropped.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any, Final
+
+from txndb.errors import TxndbError
+from txndb.workloads.api import SqlClient
+
+_KEYS: Final = 8
+_TAGS: Final = 3
+_EXPECTED: Final = ("23505", "55000")
+"""Duplicates, and an index that was dropped while it was built."""
+_CHANGES: Final = (
+    "INSERT INTO tags VALUES ({k}, {n}, ARRAY[{tag}])",
+    "UPDATE tags SET n = {n}, a = ARRAY[{tag}, 1] WHERE k = {k}",
+    "UPDATE tags SET k = {n} % 8 WHERE k = {k}",
+    "DELETE FROM tags WHERE a @> ARRAY[{tag}] AND k + 0 = {k}",
+)
+_DEFINITIONS: Final = (
+    "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_a ON tags USING gin (a)",
+    "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS tags_n ON tags (abs(n))",
+    "DROP INDEX IF EXISTS tags_a, tags_n",
+)
+_DEFINING: Final = 0.25
+_LOOKS: Final = (
+    ("a @> '{1}'", "1 = ANY (a)"),
+    ("abs(n) BETWEEN 0 AND 99", "true"),
+)
+"""Conditions that an index answers, each with one of the same meaning that none does."""
+
+
+class Tags:
+    """The table and what is done with it, drawn from a stream of its own."""
+
+    def __init__(self, rng: Random) -> None:
+        self.rng = rng
+        self.problems: list[str] = []
+
+    async def set_up(self, client: SqlClient) -> None:
+        await client.single("CREATE TABLE tags (k INT PRIMARY KEY, n INT, a INT[])")
+        await client.single(
+            "INSERT INTO tags SELECT k, k, ARRAY[k % 2] FROM generate_series(2, 6) k", writes=True
+        )
+
+    async def change(self, client: SqlClient) -> None:
+        """A row, or an index."""
+        rng = self.rng
+        defines = rng.random() < _DEFINING
+        sql = rng.choice(_DEFINITIONS if defines else _CHANGES)
+        sql = sql.format(k=rng.randrange(_KEYS), n=rng.randrange(3 * _KEYS), tag=rng.randrange(_TAGS))
+        begin = rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"))
+
+        async def perform() -> None:
+            try:
+                if defines:
+                    await client.single(sql, writes=True)
+                else:
+                    await client.transaction(lambda: client.statement(sql), begin)
+            except TxndbError as error:
+                if error.code not in _EXPECTED:
+                    raise
+                await client.leave()
+
+        await client.operation("tag", None, sql, perform)
+
+    async def compare(self, client: SqlClient) -> None:
+        """Read the table and its indexes at one moment."""
+
+        async def rows(condition: str) -> list[Any]:
+            return sorted((await client.statement(f"SELECT k, n FROM tags WHERE {condition}")).rows)
+
+        async def read() -> list[tuple[list[Any], list[Any]]]:
+            return [(await rows(indexed), await rows(plain)) for indexed, plain in _LOOKS]
+
+        async def perform() -> None:
+            for found, scanned in await client.transaction(read, "BEGIN READ ONLY"):
+                if found != scanned:
+                    self.problems.append(f"tags are {scanned}, by an index {found}")
+
+        await client.operation("tags", None, None, perform)
