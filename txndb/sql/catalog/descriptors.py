@@ -112,6 +112,7 @@ class CheckDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     expression: str
     valid: bool = True
     """Whether all rows were tested (NOT VALID: only those that are written)."""
+    comment: str = ""
 
 
 class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -134,6 +135,7 @@ class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     deferral: str = ""
     """"" when it is not DEFERRABLE, else INITIALLY "i"mmediate or "d"eferred."""
     valid: bool = True
+    comment: str = ""
 
 
 class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):

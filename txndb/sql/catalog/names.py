@@ -10,8 +10,8 @@ from txndb.sql.catalog.descriptors import SchemaDesc, SequenceDesc, TableDesc, T
 from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.types.core import USER_TYPES, find_type, format_type, lookup_type, type_owner
+from txndb.sql.types.text.strings import quote_ident
 
-_PLAIN = re.compile(r"[a-z_][a-z0-9_$]*\Z")
 _PART = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([^."\s]+))\s*(\.|\Z)')
 
 PG_CATALOG_OID = 11
@@ -20,7 +20,7 @@ INFORMATION_SCHEMA_OID = 13000
 
 def quote_identifier(name: str) -> str:
     """The name as it can be read back."""
-    return name if _PLAIN.match(name) else '"' + name.replace('"', '""') + '"'
+    return quote_ident(name)
 
 
 def split_name(text: str) -> list[str]:
@@ -46,6 +46,26 @@ def find_stored_type(context: CatalogContext, parts: Sequence[str]) -> TypeDesc 
         if stored is not None:
             return stored
     return None
+
+
+def stored_type_name(context: CatalogContext, oid: int) -> str | None:
+    """The name of a user's type, with its schema unless the search path finds it."""
+    stored = context.catalog.by_id(type_owner(oid))
+    if not isinstance(stored, TypeDesc | TableDesc | ViewDesc):
+        return None
+    schema = context.catalog.by_id(stored.schema_id)
+    prefix = "" if schema is None or type_is_visible(context, oid) else f"{quote_identifier(schema.name)}."
+    return prefix + quote_identifier(stored.name) + "[]" * (oid % 2)
+
+
+def type_is_visible(context: CatalogContext, oid: int) -> bool:
+    """Whether its name alone means it."""
+    stored = context.catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
+    if stored is None:
+        return True
+    parts = (stored.name,)
+    found = find_stored_type(context, parts) or find_row_type(context.catalog, context.info, parts)
+    return found is not None and found.oid == oid - oid % 2
 
 
 class CatalogNames:
@@ -154,10 +174,9 @@ class CatalogNames:
             case "regclass":
                 return self._relation_name(oid)
             case "regtype":
-                stored = self.context.catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
-                if stored is not None:
-                    return quote_identifier(stored.name) + "[]" * (oid % 2)
-                return format_type(oid) if find_type(oid) is not None and oid < USER_TYPES else None
+                if oid >= USER_TYPES:
+                    return stored_type_name(self.context, oid)
+                return format_type(oid) if find_type(oid) is not None else None
             case "regnamespace":
                 if oid == PG_CATALOG_OID:
                     return "pg_catalog"

@@ -16,10 +16,16 @@ import msgspec
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import ROWID_KEY, decode_counter, encode_counter, sequence_key, take_block
+from txndb.sql.catalog.store import (
+    BLOCK_ATTEMPTS_MAX,
+    ROWID_KEY,
+    encode_counter,
+    sequence_key,
+    take_block,
+)
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 from txndb.sql.exec.context import NeedNumbers
-from txndb.txn.api import KV, Txn
+from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.run import run
 
 BLOCK_NUMBERS: Final = 64
@@ -29,9 +35,46 @@ ROWID_BATCHES: Final = 32
 ROWID_SEQUENCE: Final = 0
 
 
+class Counter(msgspec.Struct, frozen=True, array_like=True):
+    """Where a sequence stands. Its values are start + `shift` + n * increment, and those before n = `taken` are gone.
+
+    It is stored as the number `taken` alone unless setval() has made more of it."""
+
+    taken: int = 0
+    shift: int = 0
+    called: bool = False
+
+    @staticmethod
+    def decode(data: bytes | None) -> Counter:
+        """Of what is stored, if anything is."""
+        found = 0 if data is None else _COUNTERS.decode(data)
+        return Counter(found, 0, found > 0) if isinstance(found, int) else found
+
+    def encode(self, kv: KV) -> bytes:
+        """What is stored. While a member knows plain numbers only, it goes on with the next of those."""
+        if kv.version_in_use < 3 or self == Counter(self.taken, 0, self.taken > 0):
+            return encode_counter(self.taken + bool(self.shift))
+        return msgspec.msgpack.encode(self)
+
+
+_COUNTERS: Final[msgspec.msgpack.Decoder[int | Counter]] = msgspec.msgpack.Decoder(int | Counter)
+
+
+def _value(sequence: SequenceDesc, number: int, shift: int) -> int:
+    """The value of a number of the counter. After its end a cycle begins anew at the other end."""
+    step, low, high = sequence.increment, sequence.lowest, sequence.max_value
+    value = sequence.start + shift + number * step
+    beyond = value - high if step > 0 else low - value
+    if not sequence.cycle or beyond <= 0:
+        return value
+    in_a_round = (high - low) // abs(step) + 1
+    return (low if step > 0 else high) + (beyond - 1) // abs(step) % in_a_round * step
+
+
 class _Block(msgspec.Struct):
     next: int
     end: int
+    shift: int = 0
 
 
 class SequenceCache:
@@ -54,16 +97,30 @@ class SequenceCache:
         """Take a block of at least `count` numbers."""
         if sequence_id == ROWID_SEQUENCE:
             size = max(ROWID_BLOCK, ROWID_BATCHES * count)
-            first = await take_block(self._kv, ROWID_KEY, size, 1)
+            first, shift = await take_block(self._kv, ROWID_KEY, size, 1), 0
         else:
             # one number a call until a sequence is used in bulk would cost a transaction each
             size = max(BLOCK_NUMBERS, count)
-            first = await take_block(self._kv, sequence_key(sequence_id), size, 0)
+            first, shift = await self._advance(sequence_key(sequence_id), size)
         block = self._blocks.get(sequence_id)
-        if block is not None and block.end == first:
+        if block is not None and (block.end, block.shift) == (first, shift):
             block.end = first + size  # nobody else took one in between: what is left goes on without a gap
         else:
-            self._blocks[sequence_id] = _Block(first, first + size)
+            self._blocks[sequence_id] = _Block(first, first + size, shift)
+
+    async def _advance(self, key: bytes, count: int) -> tuple[int, int]:
+        async def add(txn: Txn) -> tuple[int, int]:
+            before = Counter.decode(*await txn.get([key], Lock.EXCLUSIVE))
+            txn.put(key, Counter(before.taken + count, before.shift, True).encode(self._kv))
+            await txn.commit()
+            return before.taken, before.shift
+
+        worn_out = "could not allocate from a counter: too much contention"
+        return await run(self._kv, add, attempts_max=BLOCK_ATTEMPTS_MAX, worn_out=worn_out)
+
+    def shift(self, sequence_id: int) -> int:
+        """That of the number which was just taken."""
+        return self._blocks[sequence_id].shift
 
     def give_back(self, sequence_id: int, number: int) -> None:
         """Everything from `number` on was drawn by an evaluation that failed; nobody can have drawn since."""
@@ -83,9 +140,9 @@ class SequenceState:
         self.cache = cache
         self.current: dict[int, int] = {}
         self.last: int | None = None
-        self.written: list[tuple[int, int]] = []
+        self.written: list[tuple[int, Counter]] = []
         """What setval() wrote in this statement, whose batch is evaluated again after each write."""
-        self.read: dict[int, int] = {}
+        self.read: dict[int, Counter] = {}
         """How many numbers were taken of the sequences whose rows this statement reads."""
         self.drawn: dict[int, int] = {}
         """The first number drawn from each sequence by the evaluation under way."""
@@ -108,11 +165,8 @@ class SequenceState:
 
     def nextval(self, sequence: SequenceDesc) -> int:
         """nextval()."""
-        value = sequence.start + self._take(sequence.id) * sequence.increment
-        if sequence.cycle:
-            low, high = sequence.lowest, sequence.max_value
-            value = low + (value - low) % (high - low + 1)
-        elif not sequence.lowest <= value <= sequence.max_value:
+        value = _value(sequence, self._take(sequence.id), self.cache.shift(sequence.id))
+        if not sequence.lowest <= value <= sequence.max_value:
             limit = (
                 ("maximum", sequence.max_value) if sequence.increment > 0 else ("minimum", sequence.lowest)
             )
@@ -165,31 +219,32 @@ class NeedCounter(NeedNumbers):
 def _next(context: CatalogContext, oid: int) -> int:
     """The last value that was, or may have been, given out; the first one before that."""
     sequence = _sequence(context.catalog, oid)
-    taken = _taken(context, sequence)
-    return sequence.start + max(taken - 1, 0) * sequence.increment
+    counter = _taken(context, sequence)
+    value = _value(sequence, counter.taken - counter.called, counter.shift)
+    return max(sequence.lowest, min(value, sequence.max_value))  # a block may reach beyond the end
 
 
 def _called(context: CatalogContext, oid: int) -> bool:
-    return _taken(context, _sequence(context.catalog, oid)) > 0
+    return _taken(context, _sequence(context.catalog, oid)).called
 
 
-def _taken(context: CatalogContext, sequence: SequenceDesc) -> int:
+def _taken(context: CatalogContext, sequence: SequenceDesc) -> Counter:
     taken = _state(context).read.get(sequence.id)
     if taken is None:
         raise NeedCounter(sequence.id)
     return taken
 
 
-async def read_counter(kv: KV, sequence_id: int) -> int:
+async def read_counter(kv: KV, sequence_id: int) -> Counter:
     """How many numbers of a sequence nodes have taken."""
     (data,) = await kv.snapshot().get([sequence_key(sequence_id)])
-    return 0 if data is None else decode_counter(data)
+    return Counter.decode(data)
 
 
 class NeedSetval(NeedNumbers):
     """setval() has to write: done by the caller, then evaluated again."""
 
-    def __init__(self, sequence_id: int, raw: int) -> None:
+    def __init__(self, sequence_id: int, raw: Counter) -> None:
         super().__init__(sequence_id)
         self.raw = raw
 
@@ -203,7 +258,8 @@ def _setval_called(context: CatalogContext, oid: int, value: int, called: bool) 
     if not sequence.lowest <= value <= sequence.max_value:
         raise _out_of_bounds(sequence, value)
     state = _state(context)
-    raw = (value - sequence.start) // sequence.increment + (1 if called else 0)
+    steps, shift = divmod(value - sequence.start, sequence.increment)
+    raw = Counter(steps + called, shift, called)
     if (sequence.id, raw) in state.written:
         if called:
             state.current[sequence.id] = value
@@ -225,12 +281,12 @@ def _state(context: CatalogContext) -> SequenceState:
     return state
 
 
-async def set_sequence(kv: KV, sequence_id: int, raw: int) -> None:
+async def set_sequence(kv: KV, sequence_id: int, raw: Counter) -> None:
     """Write a sequence's counter, in a transaction of its own."""
 
     async def write(txn: Txn) -> None:
         await txn.lock([sequence_key(sequence_id)])
-        txn.put(sequence_key(sequence_id), encode_counter(raw))
+        txn.put(sequence_key(sequence_id), raw.encode(kv))
         await txn.commit()
 
     await run(kv, write)

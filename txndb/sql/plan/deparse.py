@@ -8,6 +8,8 @@ from typing import Any
 
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.parse import ast
+from txndb.sql.parse.keywords import RESERVED
+from txndb.sql.types.text.strings import quote_ident
 
 _PLAIN = re.compile(r"[a-z_][a-z0-9_$]*\Z")
 _SPECIAL_CALLS = frozenset(("extract", "overlay", "position"))
@@ -15,7 +17,11 @@ _SPECIAL_CALLS = frozenset(("extract", "overlay", "position"))
 
 
 def _name(text: str) -> str:
-    return text if _PLAIN.match(text) else '"' + text.replace('"', '""') + '"'
+    return (
+        text
+        if _PLAIN.match(text) and text.upper() not in RESERVED and text != "char"
+        else '"' + text.replace('"', '""') + '"'
+    )
 
 
 def quote_literal(text: str) -> str:
@@ -39,7 +45,7 @@ def _literal(node: ast.Literal) -> str:
         return "NULL"
     if node.kind == "boolean":
         return "true" if node.value else "false"
-    return str(node.value)
+    return f"B'{node.value}'" if node.kind == "bit" else str(node.value)
 
 
 def _operand(node: ast.Expr) -> str:
@@ -130,7 +136,9 @@ def _slice(node: ast.Slice) -> str:
 _HANDLERS: dict[type, Callable[[Any], str]] = {
     ast.Literal: _literal,
     ast.Param: lambda n: f"${n.index}",
-    ast.ColumnRef: lambda n: ".".join(_name(p) for p in n.parts),
+    ast.ColumnRef: lambda n: ".".join(map(quote_ident, n.parts)),
+    ast.QuantifiedArray: lambda n: f"({deparse(n.left)} {n.op} {n.quantifier} ({deparse(n.array)}))",
+    ast.Collate: lambda n: f"({deparse(n.arg)} COLLATE {_name(n.collation.name)})",
     ast.Unary: _unary,
     ast.Binary: lambda n: f"({deparse(n.left)} {n.op} {deparse(n.right)})",
     ast.BoolOp: lambda n: "(" + f" {n.op} ".join(deparse(a) for a in n.args) + ")",

@@ -17,7 +17,7 @@ from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.expr import Bound, Call, Const, Subscript
 from txndb.sql.plan.fields import field_at, place_of_field, with_field
 from txndb.sql.plan.scope import Statement
-from txndb.sql.types.core import INT4, TEXT, SqlType, element_of, type_by_oid
+from txndb.sql.types.core import INT4, NAME, TEXT, SqlType, element_of, type_by_oid
 from txndb.sql.types.functions import arrays
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
@@ -102,6 +102,8 @@ def bind_access(binder: ExprBinder, node: Place, base: Bound | None = None) -> B
     base = base or binder.bind(inner)
     if base.type.oid == JSONB.oid:
         return _call(JSONB, "jsonb_subscript", [base, *_keys(binder, places)], access.subscripted)
+    if base.type.oid == NAME.oid and isinstance(node, ast.Subscript) and len(places) == 1:
+        return _call(type_by_oid(18), "name_byte", [base, _index(binder, node.index)], _byte_of_name)
     element = element_of(base.type)
     if element is None:
         raise _no_subscripts(base.type, inner.pos or node.pos)
@@ -112,6 +114,11 @@ def bind_access(binder: ExprBinder, node: Place, base: Bound | None = None) -> B
     if len(indexes) == 1:
         return Subscript(element, base, indexes[0], 0 if base.type.oid in (22, 30) else 1)
     return _call(element, "array_element", [base, *indexes], arrays.element)
+
+
+def _byte_of_name(name: str, at: int) -> str | None:
+    """A name is an array of bytes from 0, filled up with zeros: pg_dump tells array types by the first."""
+    return name.encode()[at : at + 1].decode("latin-1") if 0 <= at < NAME.length else None
 
 
 def _no_subscripts(type_: SqlType, position: int) -> Exception:

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.catalog.pgcatalog import activity, builtin, comments, infoschema, objects, views
+from txndb.sql.catalog.pgcatalog import activity, builtin, comments, dependencies, infoschema, objects, views
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, Function
 from txndb.sql.catalog.pgcatalog.functions import catalog_functions, function_functions
 from txndb.sql.catalog.pgcatalog.names import BuiltinNames
@@ -37,7 +37,8 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_constraint": objects.pg_constraint,
     "pg_database": objects.pg_database,
     "pg_db_role_setting": objects.pg_db_role_setting,
-    "pg_depend": objects.pg_depend,
+    "pg_depend": dependencies.pg_depend,
+    "pg_rewrite": dependencies.pg_rewrite,
     "pg_description": comments.pg_description,
     "pg_index": objects.pg_index,
     "pg_indexes": views.pg_indexes,

@@ -6,14 +6,21 @@ from collections.abc import Iterator
 from typing import Final
 
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.pgcatalog.objects import PG_CLASS, PG_CONSTRAINT
+from txndb.sql.catalog.pgcatalog.dependencies import PG_PROC, PG_TYPE
+from txndb.sql.catalog.pgcatalog.objects import PG_CLASS, PG_CONSTRAINT, check_oid
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 
 PG_NAMESPACE: Final = 2615
 PG_DATABASE: Final = 1262
-_CATALOGUES: Final = {"pg_class": PG_CLASS, "pg_namespace": PG_NAMESPACE, "pg_constraint": PG_CONSTRAINT}
+_CATALOGUES: Final = {
+    "pg_class": PG_CLASS,
+    "pg_namespace": PG_NAMESPACE,
+    "pg_constraint": PG_CONSTRAINT,
+    "pg_type": PG_TYPE,
+    "pg_proc": PG_PROC,
+}
 
 Place = tuple[int, int, int]
 """(the catalogue it is in, its oid, a column's number)"""
@@ -29,8 +36,20 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
         if isinstance(found, TableDesc):
             for index in (found.primary, *found.indexes):
                 yield (PG_CONSTRAINT if index.constraint else PG_CLASS, index.id, 0), index.comment
+            for place, check in enumerate(found.checks):
+                yield (PG_CONSTRAINT, check_oid(found, place), 0), check.comment
+            for key in found.foreign_keys:
+                yield (PG_CONSTRAINT, key.id, 0), key.comment
+    for type_ in catalog.types(database_id):
+        yield (PG_TYPE, type_.oid, 0), type_.comment
+    for function in catalog.functions(database_id):
+        yield (PG_PROC, function.id, 0), function.comment
     for schema in catalog.schemas(database_id):
-        yield (PG_NAMESPACE, schema.id, 0), schema.comment
+        # Without PostgreSQL's comment on public, a dump would take it away there.
+        yield (
+            (PG_NAMESPACE, schema.id, 0),
+            schema.comment or "standard public schema" * (schema.name == "public"),
+        )
 
 
 def pg_description(view: View) -> Iterator[Row]:

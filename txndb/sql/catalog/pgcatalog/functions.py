@@ -10,9 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.names import CatalogNames, quote_identifier
+from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.catalog.names import CatalogNames, quote_identifier, stored_type_name, type_is_visible
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, type_names
 from txndb.sql.catalog.pgcatalog.comments import comment_functions
 from txndb.sql.catalog.pgcatalog.objects import (
@@ -25,12 +28,12 @@ from txndb.sql.catalog.pgcatalog.objects import (
     without_parentheses,
 )
 from txndb.sql.catalog.pgcatalog.privileges import privilege_functions
-from txndb.sql.catalog.pgcatalog.views import definition
+from txndb.sql.catalog.pgcatalog.viewtext import definition
 from txndb.sql.catalog.uses import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn, VirtualTable
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import format_type
+from txndb.sql.types.core import USER_TYPES, format_type
 
 _ANY: Final = 2276
 _BOOL, _NAME, _INT8, _INT4, _TEXT, _OID = 16, 19, 20, 23, 25, 26
@@ -115,10 +118,26 @@ def _visible(context: CatalogContext, oid: int) -> bool:
 # --- definitions
 
 
-def _view_definition(context: CatalogContext, oid: int, _pretty: bool = True) -> str | None:
-    found = context.catalog.by_id(oid)
-    query = found.query if isinstance(found, TableDesc | ViewDesc) else ""
-    return definition(query) if query else None
+def _view_definition(context: CatalogContext, view: int | str, _pretty: bool = True) -> str | None:
+    found = context.catalog.by_id(CatalogNames(context).oid_of("regclass", str(view)))
+    if not isinstance(found, TableDesc | ViewDesc) or not found.query:
+        return None
+    return definition(context.catalog, found, context.info.search_path)
+
+
+def shown(context: CatalogContext, expression: str) -> str:
+    """A kept expression, with the schemas that this session needs to read it."""
+    catalog, here = context.catalog, context.info.database_id
+    return Namespace(catalog, here).expression_for(
+        Namespace(catalog, here, context.info.search_path), expression
+    )
+
+
+def _shown_table(context: CatalogContext, table: TableDesc) -> TableDesc:
+    """With the expressions of its indexes and checks as they are `shown`."""
+    columns = [replace(c, generated=shown(context, c.generated)) if c.generated else c for c in table.columns]
+    checks = [replace(check, expression=shown(context, check.expression)) for check in table.checks]
+    return replace(table, columns=tuple(columns), checks=tuple(checks))
 
 
 def _find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc] | None:
@@ -126,7 +145,8 @@ def _find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc
     schema = context.catalog.schema(found[0], context.info.database_id) if found is not None else None
     if found is None or schema is None:
         return None
-    return context.catalog.index(context.info.database_id, found[1], schema.id)
+    index = context.catalog.index(context.info.database_id, found[1], schema.id)
+    return index and (_shown_table(context, index[0]), index[1])
 
 
 def _index_definition(context: CatalogContext, oid: int) -> str | None:
@@ -169,10 +189,14 @@ def _constraint(context: CatalogContext, oid: int, pretty: bool = False) -> str 
         assert isinstance(found, TableDesc)
         schema = context.catalog.by_id(found.schema_id)
         name = schema.name if schema is not None else ""
-        return found, "" if name in context.info.search_path else name
+        return found, "" if table_is_visible(context, table_id) else name
 
     table = _tables_by_constraint(context).get(oid)
-    return constraint_definition(table, oid, find, pretty=pretty) if table is not None else None
+    return (
+        constraint_definition(_shown_table(context, table), oid, find, pretty=pretty)
+        if table is not None
+        else None
+    )
 
 
 def _serial_sequence(context: CatalogContext, table_name: str, column_name: str) -> str | None:
@@ -189,6 +213,7 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
 
 
 def _text_itself(context: CatalogContext, expression: str, relation: int, pretty: bool = False) -> str:
+    expression = shown(context, expression)
     return without_parentheses(expression) if pretty else expression
 
 
@@ -211,6 +236,30 @@ def _to_reg(kind: str) -> Callable[[CatalogContext, str], int | None]:
 
 
 # --- privileges
+
+_DEFAULT_RIGHTS: Final = {
+    **{
+        "r": ("", "arwdDxt"),
+        "s": ("", "rwU"),
+        "c": ("", ""),
+        "n": ("", "UC"),
+        "d": ("Tc", "CTc"),
+        "t": ("", "C"),
+    },
+    **{"f": ("X", "X"), "l": ("U", "U"), "T": ("U", "U"), "L": ("", "rw"), "F": ("", "U"), "S": ("", "U")},
+}
+"""By the letter of a kind of object: everybody's, and the owner's."""
+
+
+def _default_rights(context: CatalogContext, kind: str, owner: int) -> list[str]:
+    if kind not in _DEFAULT_RIGHTS:
+        raise sql_error("22023", f"unrecognized object type abbreviation: {kind}")
+    name = _role_name(context, owner)
+    return [
+        f"{who}={rights}/{name}"
+        for who, rights in zip(("", name), _DEFAULT_RIGHTS[kind], strict=True)
+        if rights
+    ]
 
 
 # --- the session
@@ -329,7 +378,7 @@ def _described() -> Rows:
     yield f("pg_get_constraintdef", (_OID, _BOOL), _TEXT, _constraint)
     yield f("pg_get_serial_sequence", (_TEXT, _TEXT), _TEXT, _serial_sequence)
     for more in ((), (_BOOL,)):
-        yield f("pg_get_viewdef", (_OID, *more), _TEXT, _view_definition)
+        yield f("pg_get_viewdef", (_ANY, *more), _TEXT, _view_definition)
     for name in ("pg_get_triggerdef", "pg_get_ruledef"):
         yield f(name, (_ANY,), _TEXT, _nothing)
         yield f(name, (_ANY, _BOOL), _TEXT, _nothing)
@@ -340,7 +389,9 @@ def _described() -> Rows:
     yield from comment_functions()
     yield f("pg_relation_is_publishable", (_REGCLASS,), _BOOL, _publishable)
     yield f("pg_table_is_visible", (_OID,), _BOOL, table_is_visible)
-    for kind in ("type", "function", "operator", "opclass", "opfamily", "collation", "conversion"):
+    yield f("pg_type_is_visible", (_OID,), _BOOL, type_is_visible)
+    yield f("acldefault", (18, _OID), 1034, _default_rights)
+    for kind in ("function", "operator", "opclass", "opfamily", "collation", "conversion"):
         yield f(f"pg_{kind}_is_visible", (_OID,), _BOOL, _visible)
     for kind in ("statistics_obj", "ts_config", "ts_dict", "ts_parser", "ts_template"):
         yield f(f"pg_{kind}_is_visible", (_OID,), _BOOL, _visible)
@@ -349,10 +400,7 @@ def _described() -> Rows:
 def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -> str | None:
     if oid is None:
         return None
-    stored = context.catalog.type_by_oid(oid)
-    if stored is None:
-        return format_type(oid, typmod)
-    return quote_identifier(stored.name) + "[]" * (oid % 2)
+    return (stored_type_name(context, oid) if oid >= USER_TYPES else None) or format_type(oid, typmod)
 
 
 def _publishable(context: CatalogContext, oid: int) -> bool | None:

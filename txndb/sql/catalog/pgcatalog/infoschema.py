@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, SequenceDesc, TableDesc, TypeDesc
+from txndb.sql.catalog.mentions import PUBLIC
 from txndb.sql.catalog.pgcatalog.objects import (
     ACTION_NAMES,
     check_columns,
@@ -22,7 +23,7 @@ from txndb.sql.catalog.pgcatalog.objects import (
 )
 from txndb.sql.catalog.pgcatalog.objects import parenthesised as in_parentheses
 from txndb.sql.catalog.pgcatalog.relations import Relation, Row, View
-from txndb.sql.catalog.pgcatalog.views import definition
+from txndb.sql.catalog.pgcatalog.viewtext import definition
 from txndb.sql.types.core import character_length, find_type, format_type, numeric_precision_scale
 from txndb.sql.types.datetime.interval import fields_of
 
@@ -72,7 +73,9 @@ def info_views(view: View) -> Iterator[Row]:
         if relation.kind == "v":
             yield _view_row(view, relation.schema, relation.name, None)
     for found in view.catalog.views(view.info.database_id):
-        yield _view_row(view, schema_name(view, found.schema_id), found.name, definition(found.query))
+        yield _view_row(
+            view, schema_name(view, found.schema_id), found.name, definition(view.catalog, found, PUBLIC)
+        )
 
 
 def _view_row(view: View, schema: str, name: str, text: str | None) -> Row:
@@ -216,7 +219,9 @@ def info_columns(view: View) -> Iterator[Row]:
                 yield {
                     **row,
                     **_stored_type(view, column.type_oid, column.domain_id),
-                    "column_default": None if column.generated or column.identity else default_text(column),
+                    "column_default": None
+                    if column.generated or column.identity
+                    else default_text(view, column),
                     **_identity(view, column),
                     "is_nullable": "NO" if column.not_null else "YES",
                     "is_generated": "NEVER" if column.generated is None else "ALWAYS",

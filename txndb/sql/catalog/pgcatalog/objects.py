@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from itertools import accumulate
 from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import (
@@ -23,6 +24,7 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     TypeDesc,
 )
+from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
 from txndb.sql.catalog.pgcatalog.builtin import (
     INVERTED_CLASSES,
@@ -31,7 +33,8 @@ from txndb.sql.catalog.pgcatalog.builtin import (
     read_types,
 )
 from txndb.sql.catalog.pgcatalog.relations import Row, View
-from txndb.sql.types.core import format_type, type_by_oid
+from txndb.sql.parse.tokens import tokenize
+from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
 
 PG_CLASS: Final = 1259
 PG_ATTRDEF: Final = 2604
@@ -137,6 +140,7 @@ def pg_class(view: View) -> Iterator[Row]:
             "relhastriggers": bool(table.foreign_keys or table.referenced_by),
             "relchecks": len(table.checks),
             "relreplident": "d",
+            "relhasrules": bool(table.query),
         }
         for index, _ in indexes_of(table):
             yield {
@@ -156,11 +160,18 @@ def pg_class(view: View) -> Iterator[Row]:
 
 
 def _attribute_count(table: TableDesc) -> int:
-    """The highest attnum so far; a hidden row id at the end does not count."""
-    last = table.columns[-1] if table.columns else None
-    return table.next_position - (
-        last is not None and last.hidden and last.position == table.next_position - 1
-    )
+    """The highest attnum so far; hidden columns at the end do not count."""
+    hidden = {column.position for column in table.columns if column.hidden}
+    return next((count for count in range(table.next_position, 0, -1) if count - 1 not in hidden), 0)
+
+
+def dropped_attributes(relid: int, columns: tuple[ColumnDesc, ...], count: int) -> Iterator[Row]:
+    """Those of the first `count` that are gone or hidden: pg_dump wants numbers without gaps."""
+    shown = {column.position + 1 for column in columns if not column.hidden}
+    for number in range(1, count + 1):
+        if number not in shown:
+            name = f"........pg.dropped.{number}........"
+            yield {**_attribute(read_types()[23], relid, name, number, 0, -1), "attisdropped": True}
 
 
 def _attribute(
@@ -207,7 +218,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
                     column.position + 1,
                     *_declared(view, column),
                 )
-                has_default = default_text(column) is not None and not column.identity
+                has_default = default_text(view, column) is not None and not column.identity
                 yield {
                     **row,
                     "attnotnull": column.not_null,
@@ -216,8 +227,9 @@ def pg_attribute(view: View) -> Iterator[Row]:
                     "attgenerated": "" if column.generated is None else "s",
                     "atthasmissing": column.missing is not None,
                 }
+        yield from dropped_attributes(table.id, table.columns, _attribute_count(table))
         for index, _ in indexes_of(table):
-            for number, position in enumerate(index.columns, 1):
+            for number, position in enumerate((*index.columns, *index.include), 1):
                 key = table.column_at(position)
                 yield _attribute(facts[key.type_oid], index.id, key.name, number, key.type_oid, key.typmod)
     for shown in view.catalog.views(view.info.database_id):
@@ -232,7 +244,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
             yield {**row, "attnotnull": True}
 
 
-def default_text(column: ColumnDesc) -> str | None:
+def default_text(view: View, column: ColumnDesc) -> str | None:
     """A column's default as PostgreSQL writes it back: a constant that is not a plain number names its type.
 
     DEFAULT NULL is none, except where a length or precision applies.
@@ -242,17 +254,29 @@ def default_text(column: ColumnDesc) -> str | None:
     text = column.default
     if text == "NULL" and column.typmod < 0:
         return None
-    if text is None or not _CONSTANT.match(text):
-        return text
-    quoted = f"'{text}'" if text[0] == "-" else text
-    return f"{quoted}::{format_type(column.type_oid, -1)}"
+    if text is None:
+        return None
+    catalog, here = view.catalog, view.info.database_id
+    public = Namespace(catalog, here)
+    if not _CONSTANT.match(text):
+        own = catalog.by_id(column.sequence_id) if column.sequence_id else None
+        path = (schema_name(view, own.schema_id), "public") if isinstance(own, SequenceDesc) else ("public",)
+        return Namespace(catalog, here, path).expression_for(public, text, ("regclass",))
+    if text[0] == "-":  # of the number's own type, which may not be the column's
+        bits = 64 if "." in text else (~int(text)).bit_length()
+        return f"'{text}'::{'integer' if bits < 32 else 'bigint' if bits < 64 else 'numeric'}"
+    stored = catalog.by_id(type_owner(column.type_oid)) if column.type_oid >= USER_TYPES else None
+    if not isinstance(stored, TypeDesc | TableDesc):
+        return f"{text}::{format_type(column.type_oid, -1)}"
+    name = public.spell("type", schema_name(view, stored.schema_id), stored.name)
+    return f"{text}::{name}{'[]' * (column.type_oid % 2)}"
 
 
 def pg_attrdef(view: View) -> Iterator[Row]:
     """Defaults: `adbin` is the expression's text, which pg_get_expr gives back."""
     for table in view.catalog.tables(view.info.database_id):
         for column in table.columns:
-            text = default_text(column)
+            text = None if column.identity else default_text(view, column)
             if text is not None and not column.hidden:
                 yield {
                     "oid": default_oid(table.id, column.position),
@@ -425,8 +449,6 @@ def key_definition(key: ForeignKeyDesc, table: TableDesc, parent: TableDesc, sch
 
 def check_columns(table: TableDesc, expression: str) -> list[int]:
     """The attnums of the columns a CHECK names."""
-    from txndb.sql.parse.tokens import tokenize
-
     names = {token.value for token in tokenize(expression)}
     return [c.position + 1 for c in table.columns if c.name in names]
 
@@ -460,55 +482,51 @@ def constraint_definition(
 
 def parenthesised(expression: str) -> str:
     """The expression within one pair of parentheses."""
-    depth = 0
-    for at, character in enumerate(expression):
-        depth += {"(": 1, ")": -1}.get(character, 0)
-        if depth == 0 and at < len(expression) - 1:
-            return f"({expression})"
-    return expression
+    return f"({without_parentheses(expression)})"
 
 
 def without_parentheses(expression: str) -> str:
-    """The expression without a pair of parentheses around all of it."""
-    if expression.startswith("(") and parenthesised(expression) == expression:
-        return expression[1:-1]
-    return expression
+    """The expression without parentheses or comments around all of it."""
+    tokens = tokenize(expression)[:-1]
+    while len(tokens) > 2 and all(accumulate((t.kind == "LPAR") - (t.kind == "RPAR") for t in tokens[:-1])):
+        tokens = tokens[1:-1]
+    return expression[tokens[0].start : tokens[-1].end] if tokens else expression
 
 
-def pg_depend(view: View) -> Iterator[Row]:
-    """A SERIAL column owns its sequence and its default uses it; indexes and constraints depend on their columns."""
+def parts_of_tables(view: View) -> Iterator[Row]:
+    """Rows of pg_depend: a SERIAL column owns its sequence; indexes and constraints depend on their columns."""
     for sequence in view.catalog.sequences(view.info.database_id):
         if sequence.owner_table_id:
             owner, position = sequence.owner_table_id, sequence.owner_position
             table = view.catalog.by_id(owner)
             columns = table.columns if isinstance(table, TableDesc) else ()
             identity = any(column.identity for column in columns if column.sequence_id == sequence.id)
-            yield _depends((PG_CLASS, sequence.id), (PG_CLASS, owner, position + 1), "i" if identity else "a")
-            yield _depends((PG_ATTRDEF, default_oid(owner, position)), (PG_CLASS, sequence.id, 0), "n")
+            yield depends((PG_CLASS, sequence.id), (PG_CLASS, owner, position + 1), "i" if identity else "a")
     for table in view.catalog.tables(view.info.database_id):
         for index, primary in indexes_of(table):
             constraint = primary or index.constraint
             if constraint:
-                yield _depends((PG_CLASS, index.id), (PG_CONSTRAINT, index.id, 0), "i")
+                yield depends((PG_CLASS, index.id), (PG_CONSTRAINT, index.id, 0), "i")
             depending = (PG_CONSTRAINT if constraint else PG_CLASS, index.id)
             for position in index.columns:
-                yield _depends(depending, (PG_CLASS, table.id, position + 1), "a")
+                yield depends(depending, (PG_CLASS, table.id, position + 1), "a")
         for place, check in enumerate(table.checks):
             for number in check_columns(table, check.expression):
-                yield _depends((PG_CONSTRAINT, check_oid(table, place)), (PG_CLASS, table.id, number), "a")
+                yield depends((PG_CONSTRAINT, check_oid(table, place)), (PG_CLASS, table.id, number), "a")
         for reference in table.foreign_keys:
             for position in reference.columns:
-                yield _depends((PG_CONSTRAINT, reference.id), (PG_CLASS, table.id, position + 1), "a")
+                yield depends((PG_CONSTRAINT, reference.id), (PG_CLASS, table.id, position + 1), "a")
             for position in reference.referenced:
                 on = (PG_CLASS, reference.table_id, position + 1)
-                yield _depends((PG_CONSTRAINT, reference.id), on, "n")
+                yield depends((PG_CONSTRAINT, reference.id), on, "n")
             parent = view.catalog.by_id(reference.table_id)
             needed = parent.referenced_index(reference.referenced) if isinstance(parent, TableDesc) else None
             if needed is not None:
-                yield _depends((PG_CONSTRAINT, reference.id), (PG_CLASS, needed.id, 0), "n")
+                yield depends((PG_CONSTRAINT, reference.id), (PG_CLASS, needed.id, 0), "n")
 
 
-def _depends(depending: tuple[int, int], on: tuple[int, int, int], kind: str) -> Row:
+def depends(depending: tuple[int, int], on: tuple[int, int, int], kind: str) -> Row:
+    """A row of pg_depend."""
     return {
         "classid": depending[0],
         "objid": depending[1],
@@ -553,7 +571,9 @@ def schema_name(view: View, oid: int) -> str:
 def pg_namespace(view: View) -> Iterator[Row]:
     """Schemas."""
     for oid, name, owner in schemas(view):
-        yield {"oid": oid, "nspname": name, "nspowner": owner}
+        # Without these a dump would take away everybody's use of public.
+        rights = ["root=UC/root", "=U/root"] if oid == PUBLIC_SCHEMA_ID else None
+        yield {"oid": oid, "nspname": name, "nspowner": owner, "nspacl": rights}
 
 
 def pg_database(view: View) -> Iterator[Row]:

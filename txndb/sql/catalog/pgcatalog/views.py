@@ -7,14 +7,17 @@ from collections.abc import Iterator
 from typing import Final
 
 from txndb.sql.catalog.descriptors import EXTENSIONS, PUBLIC_SCHEMA_ID, ROOT_ROLE_ID
+from txndb.sql.catalog.mentions import PUBLIC
 from txndb.sql.catalog.pgcatalog.objects import (
     index_definition,
     indexes_of,
     schema_name,
 )
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.pgcatalog.viewtext import definition
 
-FIRST_EXTENSION: Final = 14_100
+FIRST_EXTENSION: Final = 16_400
+"""pg_dump takes those below 16,384 for part of every database."""
 _MEMORY: Final = re.compile(r"(\d+)(kB|MB|GB)\Z")
 _KILOBYTES: Final = {"kB": 1, "MB": 1 << 10, "GB": 1 << 20}
 
@@ -55,13 +58,8 @@ def pg_views(view: View) -> Iterator[Row]:
             "schemaname": schema_name(view, found.schema_id),
             "viewname": found.name,
             "viewowner": owner,
-            "definition": definition(found.query),
+            "definition": definition(view.catalog, found, PUBLIC),
         }
-
-
-def definition(query: str) -> str:
-    """A view's query as PostgreSQL ends it."""
-    return f" {query};"
 
 
 def pg_matviews(view: View) -> Iterator[Row]:
@@ -74,7 +72,7 @@ def pg_matviews(view: View) -> Iterator[Row]:
                 "matviewowner": _owner(view),
                 "hasindexes": bool(table.indexes),
                 "ispopulated": True,
-                "definition": definition(table.query),
+                "definition": definition(view.catalog, table, PUBLIC),
             }
 
 

@@ -109,9 +109,9 @@ async def _set_default(c: DdlContext, table: TableDesc, action: ast.SetDefault) 
         message = f'column "{column.name}" of relation "{table.name}" is a generated column'
         raise sql_error("42601", message, hint=hint)
     default = deparse(action.expr) if action.expr is not None else None
-    column = msgspec.structs.replace(column, default=default)
+    column = kept_default(c, msgspec.structs.replace(column, default=default))
     must_name_relations(c, default_of(c.statement(), column))
-    return with_column(table, kept_default(c, column))
+    return with_column(table, column)
 
 
 async def _set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) -> TableDesc:

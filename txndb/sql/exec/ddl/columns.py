@@ -25,7 +25,7 @@ from txndb.sql.exec.ddl.defaults import must_name_relations
 from txndb.sql.exec.ddl.drop import drop_defaults
 from txndb.sql.exec.ddl.foreignkeys import check_types, drop_referring, referring, test_rows, without
 from txndb.sql.exec.ddl.indexes import contains_nulls, filled, without_unused
-from txndb.sql.exec.ddl.sequences import alter_owned, with_options
+from txndb.sql.exec.ddl.sequences import alter_owned
 from txndb.sql.exec.ddl.stored import (
     bind_checks,
     bind_generated,
@@ -144,7 +144,7 @@ async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> N
     old = column.position < table.next_position
 
     async def look(rows: list[Row]) -> None:
-        if not old or any(row[column.position] is None for row in rows):
+        if any(not old or row[column.position] is None for row in rows):
             raise contains_nulls(table, column)
 
     await each_row(c, codec, look)
@@ -421,9 +421,9 @@ async def _add_identity(
     if column.default is not None:
         raise sql_error("55000", f"{named} already has a default value")
     sequence_id = await allocate_ids(c.kv, 1)
-    column, sequence = add_sequence(c, table.name, table.schema_id, column, sequence_id, table.id, set())
-    if action.options is not None:
-        sequence = with_options(c, sequence, action.options, new=True)
+    column, sequence = add_sequence(
+        c, table.name, table.schema_id, column, sequence_id, table.id, set(), action.options
+    )
     c.apply([sequence])
     return with_column(table, msgspec.structs.replace(column, identity=action.identity))
 

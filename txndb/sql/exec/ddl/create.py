@@ -25,7 +25,7 @@ from txndb.sql.exec.ddl.defaults import must_name_relations
 from txndb.sql.exec.ddl.find import find_table, must_be_here, schema_id_of
 from txndb.sql.exec.ddl.foreignkeys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
 from txndb.sql.exec.ddl.sequences import with_options
-from txndb.sql.exec.ddl.stored import bind_checks, bind_generated, check_binder, kept
+from txndb.sql.exec.ddl.stored import bind_generated, check_binder, kept
 from txndb.sql.exec.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.plan.bind_dml import assign, default_of, next_value_text, no_rows
@@ -158,6 +158,8 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     c.apply([made, *table.sequences])
     _validate(c, node, made)
     made = kept(c, made)
+    for stored in made.columns:
+        must_name_relations(c, default_of(c.statement(), stored))
     for key in table.foreign_keys:
         key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
         made = await add_foreign_key(c, made, key, key_name, next(ids), empty=True)
@@ -304,6 +306,10 @@ def add_sequence(
 ) -> tuple[ColumnDesc, SequenceDesc]:
     """A SERIAL or identity column's sequence and default."""
     name = choose_name(c, schema_id, [table_name, column.name], "seq", taken)
+    if options is not None and options.name is not None:
+        name = options.name.name
+        if c.catalog.name_taken(c.info.database_id, schema_id, name):
+            raise sql_error("42P07", f'relation "{name}" already exists')
     limits = {21: 2**15 - 1, 23: 2**31 - 1}
     sequence = SequenceDesc(
         sequence_id,
@@ -581,9 +587,6 @@ def _validate(c: DdlContext, node: ast.CreateTable, table: TableDesc) -> None:
     for constraint in (*given, *node.constraints):
         if isinstance(constraint, ast.Check):
             binder.bind_condition(constraint.expr, "CHECK")
-    for column in table.columns:
-        must_name_relations(c, default_of(st, column))
-    bind_checks(c, table)
 
 
 # --- CREATE DATABASE

@@ -120,10 +120,13 @@ def _drop_other(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
     if isinstance(found, SequenceDesc):
         owner = c.catalog.by_id(found.owner_table_id) if found.owner_table_id else None
         if isinstance(owner, TableDesc) and any(col.sequence_id == found.id for col in owner.columns):
-            if not node.cascade:
+            in_use = any(
+                col.sequence_id == found.id and found.name in sequences_of(col) for col in owner.columns
+            )
+            if in_use and not node.cascade:
                 raise _sequence_in_use(found, owner)
             columns = tuple(
-                msgspec.structs.replace(col, sequence_id=0, default=None)
+                msgspec.structs.replace(col, sequence_id=0, default=None if in_use else col.default)
                 if col.sequence_id == found.id
                 else col
                 for col in owner.columns

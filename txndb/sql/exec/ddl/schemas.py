@@ -154,9 +154,11 @@ async def own(c: DdlContext, node: ast.Owner) -> str:
     """ALTER … OWNER TO: all roles have all rights, so that there is nothing to change."""
     if node.kind == "SCHEMA":
         find_schema(c, node.name.name)
-    elif node.kind == "TYPE":
+    elif node.kind in ("TYPE", "DOMAIN"):
         find_type_named(c, node.name)
-    else:
+    elif node.kind != "TABLE" or not c.catalog.name_taken(  # ALTER TABLE serves for every relation
+        c.info.database_id, schema_id_of(c.catalog, c.info, node.name), node.name.name
+    ):
         find_object(c, node.kind, node.name, if_exists=node.if_exists)
     _check_role(c, node.role)
     return f"ALTER {node.kind}"
@@ -248,6 +250,10 @@ def _comment_constraint(c: DdlContext, node: ast.Comment, text: str) -> Descript
     for index in (table.primary, *table.indexes):
         if index.name == node.name.name and index.constraint:
             return _with_index(table, index.id, text)
-    if any(check.name == node.name.name for check in table.checks):
-        raise FeatureNotSupportedError("comments on CHECK constraints are not supported", position=node.pos)
+    for field in ("checks", "foreign_keys"):
+        constraints = {constraint.name: constraint for constraint in getattr(table, field)}
+        if node.name.name in constraints:
+            constraints[node.name.name] = msgspec.structs.replace(constraints[node.name.name], comment=text)
+            changes: dict[str, Any] = {field: tuple(constraints.values())}
+            return msgspec.structs.replace(table, **changes)
     raise sql_error("42704", f'constraint "{node.name.name}" for table "{table.name}" does not exist')

@@ -6,10 +6,11 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
-from txndb.sql.catalog.store import allocate_ids, encode_counter, sequence_key
+from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.find import must_be_here
 from txndb.sql.exec.ddl.schemas import find_object
+from txndb.sql.exec.sequences import Counter
 from txndb.sql.parse import ast
 from txndb.sql.plan.coerce import resolve_type_name
 from txndb.sql.plan.scope import target_schema_id
@@ -32,6 +33,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
     if made.min_value is not None or made.cycle:
         c.needs("sequences with MINVALUE or CYCLE", node.pos)
     c.apply([made])
+    _tell_owner(c, made, None)
     return "CREATE SEQUENCE"
 
 
@@ -48,6 +50,8 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
     found = c.catalog.by_id(sequence_id)
     assert isinstance(found, SequenceDesc)
     changed = with_options(c, found, options, new=False)
+    if options.owner is not None:
+        _tell_owner(c, changed, found)
     counts = (found.start, found.increment, found.lowest, found.max_value, found.cycle)
     if options.restart is None and counts == (
         changed.start,
@@ -70,6 +74,21 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
     c.apply([changed])
 
 
+def _tell_owner(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
+    """OWNED BY makes a column what a SERIAL one is, which is how dumps write those."""
+    for owned, old_id, new_id in ((before, sequence.id, 0), (sequence, 0, sequence.id)):
+        table = c.catalog.by_id(owned.owner_table_id) if owned is not None and owned.owner_table_id else None
+        if owned is None or not isinstance(table, TableDesc):
+            continue
+        columns = list(table.columns)
+        for at, column in enumerate(columns):
+            if column.position == owned.owner_position and column.sequence_id == old_id:
+                if column.identity:
+                    raise FeatureNotSupportedError("cannot change ownership of identity sequence")
+                columns[at] = msgspec.structs.replace(column, sequence_id=new_id)
+        c.apply([msgspec.structs.replace(table, columns=tuple(columns))])
+
+
 async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, value: int) -> None:
     fresh = await allocate_ids(c.kv, 1)
     value = value or changed.start
@@ -78,12 +97,9 @@ async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, va
         bound = "MINVALUE" if what == "less" else "MAXVALUE"
         raise sql_error("22023", f"RESTART value ({value}) cannot be {what} than {bound} ({limit})")
     steps, rest = divmod(value - changed.start, changed.increment)
-    if rest or steps < 0:
-        changed = msgspec.structs.replace(changed, start=value)
-        steps = 0
     changed = msgspec.structs.replace(changed, id=fresh)
     c.txn.delete(sequence_key(found.id))
-    c.txn.put(sequence_key(fresh), encode_counter(steps))
+    c.txn.put(sequence_key(fresh), Counter(steps, rest).encode(c.kv))
     owners = [
         msgspec.structs.replace(
             table,

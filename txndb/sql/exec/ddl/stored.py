@@ -13,15 +13,16 @@ from typing import Final
 
 import msgspec
 
-from txndb.errors import sql_error
+from txndb.errors import TxndbError, sql_error
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
+from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.parse import ast, parse
-from txndb.sql.plan.bind_dml import assign, bind_default, column_type, parse_expression
+from txndb.sql.plan.bind_dml import assign, bind_default, column_type, next_value_text, parse_expression
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.deparse import quote_literal
-from txndb.sql.plan.expr import Bound, Call, Col, walk
+from txndb.sql.plan.expr import Bound, Call, Col, Untyped, walk
 from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.scope import Scope, Statement
 
@@ -38,18 +39,31 @@ def written_out(st: Statement, text: str, bind: Callable[[ast.Expr], object]) ->
     (statement,) = parse(sql)
     assert isinstance(statement, ast.Query) and isinstance(statement.body, ast.Select)
     st.moments = {}
-    bind(statement.body.targets[0].expr)
+    try:
+        bind(statement.body.targets[0].expr)
+    except TxndbError as error:
+        error.position = 0  # it is in nobody's statement
+        raise
     moments, st.moments = st.moments, None
     for position, moment in sorted(moments.items(), reverse=True):
         found = _QUOTED.match(sql, position - 1)
         if found is not None:
             sql = sql[: found.start()] + quote_literal(moment) + sql[found.end() :]
-    return sql.removeprefix(_SELECT)
+    return for_all_sessions(st, sql.removeprefix(_SELECT))
+
+
+def for_all_sessions(st: Statement, text: str) -> str:
+    """The expression with every schema but public; sequences, which are looked up when it runs, with that too."""
+    catalog, here = st.catalog, st.info.database_id
+    public = Namespace(catalog, here)
+    text = Namespace(catalog, here, st.info.search_path).expression_for(public, text)
+    return public.expression_for(Namespace(catalog, here, ()), text, ("regclass",))
 
 
 def kept_default(c: DdlContext, column: ColumnDesc) -> ColumnDesc:
     """The column with its default as it is kept."""
-    if column.default is None or column.sequence_id:
+    own = c.catalog.by_id(column.sequence_id) if column.sequence_id else None
+    if column.default is None or (own is not None and column.default == next_value_text(own.name)):
         return column
     st = c.statement()
     text = written_out(st, column.default, lambda expr: bind_default(st, column, expr))
@@ -86,9 +100,16 @@ def bind_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: as
                     detail="A generated column cannot reference another generated column.",
                     position=_place_of(expr, used.name),
                 )
-        elif isinstance(node, Call) and node.volatility != "i":
+        elif _may_change(node):
             raise sql_error("42P17", "generation expression is not immutable")
     return bound
+
+
+def _may_change(node: Bound) -> bool:
+    """A literal does not: one of a date or time is kept written out, and a label means one value."""
+    if not isinstance(node, Call) or node.volatility == "i":
+        return False
+    return not (node.cast and isinstance(node.args[0], Untyped) and node.type.category in "DTE")
 
 
 def bind_index_expression(c: DdlContext, table: TableDesc, expr: ast.Expr, what: str) -> Bound:
@@ -96,7 +117,7 @@ def bind_index_expression(c: DdlContext, table: TableDesc, expr: ast.Expr, what:
     binder = check_binder(c, table, what)
     bound = binder.bind_condition(expr, "WHERE") if what == "index predicates" else binder.bind_known(expr)
     for node in walk(bound):
-        if isinstance(node, Call) and node.volatility != "i":
+        if _may_change(node):
             raise sql_error("42P17", f"functions in {what.removesuffix('s')} must be marked IMMUTABLE")
     return bound
 

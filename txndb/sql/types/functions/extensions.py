@@ -76,3 +76,6 @@ BY_CHANCE: Final[tuple[Function, ...]] = (
     ("uuid_generate_v1mc", (), _UUID, _of_time),
 )
 """These take the session's context first."""
+
+EXTENSION_NAMES: Final = frozenset((*(row[0] for row in (*FUNCTIONS, *BY_CHANCE)), "uuid_generate_v4"))
+"""The functions and types that are in the schema public in PostgreSQL: a dump has to name them so."""
