@@ -237,7 +237,8 @@ def test_what_catalogues_name_exists() -> None:
     """References of pg_attribute, pg_index, pg_constraint, pg_type and pg_proc lead somewhere."""
     broken = (
         "select count(*) from pg_attribute a left join pg_class c on c.oid = attrelid where c.oid is null",
-        "select count(*) from pg_attribute a left join pg_type t on t.oid = atttypid where t.oid is null",
+        "select count(*) from pg_attribute a left join pg_type t on t.oid = atttypid"
+        " where (t.oid is null) <> attisdropped",
         "select count(*) from pg_class c left join pg_namespace n on n.oid = relnamespace where n.oid is null",
         "select count(*) from pg_index i left join pg_class c on c.oid = indexrelid where c.oid is null",
         "select count(*) from pg_constraint k left join pg_class c on c.oid = conrelid where c.oid is null",
