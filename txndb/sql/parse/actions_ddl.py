@@ -554,9 +554,9 @@ class DdlActions(QueryActions):
         name: ast.Name,
         options: list[dict[str, Any]],
     ) -> ast.CreateSequence:
-        if persistence == "TEMPORARY":
-            unsupported("temporary sequences are", pos)
-        return ast.CreateSequence(name, self._sequence(pos, options), bool(if_not_exists), pos=pos)
+        return ast.CreateSequence(
+            name, self._sequence(pos, options), bool(if_not_exists), persistence or "PERMANENT", pos=pos
+        )
 
     def alter_sequence(
         self, pos: int, if_exists: bool | None, name: ast.Name, options: list[dict[str, Any]]

@@ -106,6 +106,7 @@ class CreateSequence(Statement, frozen=True, eq=False):
     name: Name
     options: SequenceOptions
     if_not_exists: bool = False
+    persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"
 
 
 class AlterSequence(Statement, frozen=True, eq=False):

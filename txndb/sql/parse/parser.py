@@ -204,7 +204,7 @@ def _refuse_clause(tokens: list[Token], error: SqlError) -> None:
         what = "SET ROLE" if second == "role" else "SET SESSION AUTHORIZATION"
     elif first == "alter" and at.start and _beside_split(tokens, at):
         what = "SPLIT AT with other actions"
-    elif first == "update" and at.value == "of":
+    elif first in ("update", "delete") and at.value == "of":
         what = "WHERE CURRENT OF"
     if what:
         raise FeatureNotSupportedError(f"{what} is not supported yet", position=at.start + 1) from None

@@ -52,6 +52,7 @@ from txndb.sql.plan.expr import (
     transform,
 )
 from txndb.sql.plan.fields import all_fields, named_field, row_null_test, type_of_row
+from txndb.sql.plan.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, SortItem
 from txndb.sql.plan.rowqueries import RowQuery
@@ -237,7 +238,7 @@ class ExprBinder:
         if isinstance(node.left, ast.RowExpr) and isinstance(node.right, ast.RowExpr):
             return self._row_comparison(node.op, node.left, node.right, node.pos)
         if isinstance(node.left, ast.RowExpr) and isinstance(node.right, ast.ScalarSubquery):
-            pairs = RowQuery(self, self._values(node.left), node.right.query, node.pos).single()
+            pairs = RowQuery(self, self.values_of(node.left), node.right.query, node.pos).single()
             return self._compared(node.op, pairs, node.pos)
         return self.operator(node.op, self.bind(node.left), self.bind(node.right), node.pos)
 
@@ -259,12 +260,12 @@ class ExprBinder:
             raise
 
     def _row_comparison(self, op: str, left: ast.RowExpr, right: ast.RowExpr, position: int) -> Bound:
-        ours, theirs = self._values(left), self._values(right)
+        ours, theirs = self.values_of(left), self.values_of(right)
         if len(ours) != len(theirs):
             raise sql_error("42601", "unequal number of entries in row expressions", position=position)
         return self._compared(op, list(zip(ours, theirs, strict=True)), position)
 
-    def _values(self, row: ast.RowExpr) -> list[Bound]:
+    def values_of(self, row: ast.RowExpr) -> list[Bound]:
         """The items of a row, with stars written out."""
         values: list[Bound] = []
         for item in row.items:
@@ -414,7 +415,7 @@ class ExprBinder:
 
     def _member(self, op: str, left: ast.Expr, query: ast.Query, position: int) -> Bound:
         if isinstance(left, ast.RowExpr):
-            return RowQuery(self, self._values(left), query, position).quantified(op, every=False)
+            return RowQuery(self, self.values_of(left), query, position).quantified(op, every=False)
         arg = self.bind(left)
         plan, col = self.subquery(query, "set", position)
         compared = self.operator(op, arg, Col(col.type, -1), position)
@@ -454,7 +455,7 @@ class ExprBinder:
         if (node.op, node.quantifier) == ("<>", "ALL"):
             return Not(BOOL, self._member("=", node.left, node.query, node.pos))
         if isinstance(node.left, ast.RowExpr):
-            rows = RowQuery(self, self._values(node.left), node.query, node.pos)
+            rows = RowQuery(self, self.values_of(node.left), node.query, node.pos)
             return rows.quantified(node.op, every=node.quantifier == "ALL")
         left = self.bind(node.left)
         _, col = self.subquery(node.query, "array", node.pos)
@@ -522,6 +523,9 @@ class ExprBinder:
                 # Each is of the array's type at once: ARRAY['1.5', 1]::numeric[] has no integer in it.
                 found = [coerce(self.st, self.bind(i), element, "e", position=node.pos) for i in items]
                 return MakeArray(target, tuple(found))
+            return MakeArray(
+                target, tuple(self._cast_value(msgspec.structs.replace(node, arg=i)) for i in items)
+            )
         return coerce(self.st, self.bind(node.arg), target, "e", position=node.pos)
 
     def _collate(self, node: ast.Collate) -> Bound:
@@ -551,7 +555,7 @@ class ExprBinder:
 
     def _row(self, node: ast.RowExpr) -> Bound:
         items = [
-            coerce(self.st, v, TEXT, "i") if v.type.oid == UNKNOWN.oid else v for v in self._values(node)
+            coerce(self.st, v, TEXT, "i") if v.type.oid == UNKNOWN.oid else v for v in self.values_of(node)
         ]
         names = [f"f{at}" for at in range(1, len(items) + 1)]
         type_ = row_type(zip([item.type for item in items], names, strict=True))
@@ -581,6 +585,16 @@ class ExprBinder:
             if isinstance(own, SetCall):
                 self._must_allow_sets(node)
             return own
+        if node.within and node.over is None and name in HYPOTHETICAL:
+            return self.bind(as_counts(node))
+        if node.within and name not in (*ORDERED_SETS, *HYPOTHETICAL):
+            args = [self.bind(arg) for arg in (*node.args, *(key.expr for key in node.within))]
+            if fns.is_aggregate(name):
+                fns.make_aggregate(self.st, node, args, None, ())  # 42883 comes first
+            message = f"{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"
+            raise sql_error("42809", message, position=node.pos)
+        if node.within and node.over is not None:
+            raise FeatureNotSupportedError(f"OVER is not supported for ordered-set aggregate {name}")
         if node.over is not None:
             return self._window_function(node)
         if is_window_function(name):
@@ -818,7 +832,8 @@ def whole_row(statement: Statement, scope: Scope, table: str) -> Bound | None:
     for column, field in zip(
         (c for c in current.columns if c.table == table and c.listed), fields, strict=True
     ):
-        if isinstance(column.col, Col) and not column.col.nullable:
+        # The target of a data change; items of FROM have a mark if they can be missing.
+        if isinstance(column.col, Col) and not column.col.nullable and current.schemas.get(table) is None:
             return Case(type_, ((IsTest(BOOL, field, "NULL", False), Const(type_, None)),), row)
     return row
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Protocol
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc, is_rowid
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
@@ -100,6 +100,7 @@ def _name_columns(
             )
         names = [*given.columns, *names[len(given.columns) :]]
     scope.add_table(alias, names, cols, position=position)
+    scope.schemas.setdefault(alias, "")
 
 
 def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
@@ -118,6 +119,7 @@ def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
         _name_columns(scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):
             named.starred = named.listed = not column.hidden
+        scope.marks.update((alias, col) for col in cols if not col.nullable)
         return VirtualScan(tuple(cols), relation, alias)
     if isinstance(relation, ViewDesc | SequenceDesc):
         if isinstance(relation, ViewDesc):
@@ -130,7 +132,7 @@ def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
     visible = [(c.name, col) for c, col in zip(relation.columns, scan.columns, strict=True) if not c.hidden]
     _name_columns(scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias, item.pos)
     for stored, col in zip(relation.columns, scan.columns, strict=True):
-        if is_rowid(stored):
+        if stored.position == relation.primary.columns[0]:
             scope.marks[alias] = col
     return scan
 
@@ -260,6 +262,9 @@ def bind_common(binder: QueryBinder, cte: ast.CommonTable, scope: Scope) -> tupl
 
 def plan_change(st: Statement, common: Common) -> Change:
     """The plan of a common table that changes data, made at the first use of its name."""
+    if common.table.recursive and names_itself(common.table):
+        message = f'recursive query "{common.table.name}" must not contain data-modifying statements'
+        raise sql_error("42P19", message, position=common.table.pos)
     for change in st.changes:
         if change.table is common.table:
             return change

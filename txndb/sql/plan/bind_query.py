@@ -26,15 +26,15 @@ from txndb.sql.plan.expr import (
     Param,
     WindowCall,
     columns_of,
-    contains_aggregate,
     is_volatile,
     needs_grouping,
     place_of,
     transform,
+    walk,
 )
 from txndb.sql.plan.fields import all_fields
 from txndb.sql.plan.grouping import group
-from txndb.sql.plan.groupingsets import grouping_sets
+from txndb.sql.plan.groupingsets import grouping_sets, keys_of
 from txndb.sql.plan.logical import (
     ClaimRows,
     Distinct,
@@ -165,16 +165,20 @@ class QueryBinder:
     ) -> tuple[Logical, list[str]]:
         """VALUES; the types are unified by column, except where `targets` says what INSERT wants."""
         exprs = self.exprs(scope.beside(), "VALUES")
-        width = len(body.rows[0])
-        rows: list[list[Bound]] = []
-        for row in body.rows:
-            if len(row) != width:
+        rows = [exprs.values_of(ast.RowExpr(row)) for row in body.rows]
+        width = len(rows[0])
+        for row, values in zip(body.rows, rows, strict=True):
+            if len(values) != width:
                 raise sql_error("42601", "VALUES lists must all be the same length", position=row[0].pos)
-            rows.append([exprs.bind(e) for e in row])
         for i in range(width):
             column = [row[i] for row in rows]
             if targets is None or len(rows) > 1 or column[0].type.oid != UNKNOWN.oid:
-                column = unify(self.st, column, "VALUES", positions=[start_of(row[i]) for row in body.rows])
+                column = unify(
+                    self.st,
+                    column,
+                    "VALUES",
+                    positions=[start_of(row[min(i, len(row) - 1)]) for row in body.rows],
+                )
             for cells, value in zip(rows, column, strict=True):
                 cells[i] = value
         names = [f"column{i + 1}" for i in range(width)]
@@ -394,13 +398,17 @@ class SelectBinder:
         distinct = isinstance(items[0], ast.GroupingSet) and items[0].kind == "DISTINCT" if items else False
         items = items[distinct:]
         sets = grouping_sets(items, distinct=distinct)
-        nodes = items if sets is None else tuple(dict.fromkeys(node for keys in sets for node in keys))
+        nodes = (
+            keys_of(*items) if sets is None else tuple(dict.fromkeys(node for keys in sets for node in keys))
+        )
         keys = [self._group_key(node, targets) for node in nodes]
         for node, key in zip(nodes, keys, strict=True):
             fns.must_compare(key.type, start_of(node))
         if any(map(contains_set, keys)):
             plan, keys, exprs = self._sets_first(plan, keys, exprs)
-        places = None if sets is None else [[nodes.index(node) for node in held] for held in sets]
+        # One key may be written in several ways: by number, by name, with its table.
+        first = {node: keys.index(key) for node, key in zip(nodes, keys, strict=True)}
+        places = None if sets is None else [[first[node] for node in held] for held in sets]
         return group(self.st, self.exprs, plan, keys, exprs, places)
 
     def _sets_first(
@@ -512,8 +520,11 @@ class SelectBinder:
             binder.sets_allowed = True
             key = binder.bind_known(node)
             self.exprs.applies += binder.applies
-        if contains_aggregate(key):
+        if needs_grouping(key):
             raise sql_error("42803", "aggregate functions are not allowed in GROUP BY", position=node.pos)
+        if any(isinstance(part, WindowCall) for part in walk(key)):
+            place = next(target.node.pos for target in targets if target.expr is key)
+            raise sql_error("42P20", "window functions are not allowed in GROUP BY", position=place)
         return key
 
     def _output(

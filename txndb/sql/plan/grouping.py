@@ -21,6 +21,7 @@ from txndb.sql.plan.expr import (
     walk,
 )
 from txndb.sql.plan.groupingsets import group_by_sets
+from txndb.sql.plan.joins import PRESENT
 from txndb.sql.plan.logical import Aggregation, Apply, Filter, Join, Logical, Project, Scan
 from txndb.sql.plan.scope import Statement
 
@@ -66,7 +67,7 @@ def group(
             return aggregate_cols[aggregates.index(node)]
         if isinstance(node, Grouping):
             return grouping_cols[groupings.index(node)] if grouping_cols else Const(node.type, 0)
-        if isinstance(node, Const | Param):
+        if isinstance(node, Const | Param) and not (sets and any(node is key for key in keys)):
             return node
         at = place_of(node, keys)
         return key_cols[at] if at is not None else None
@@ -184,7 +185,7 @@ def _scans(plan: Logical) -> list[Scan]:
         return [plan]
     if isinstance(plan, Filter):
         return _scans(plan.input)
-    if isinstance(plan, Apply):
+    if isinstance(plan, Apply) or (isinstance(plan, Project) and PRESENT in (c.name for c in plan.columns)):
         return _scans(plan.input)
     if isinstance(plan, Join):
         return [*_scans(plan.left), *_scans(plan.right)]

@@ -39,12 +39,19 @@ def grouping_sets(items: Sequence[ast.Expr], *, distinct: bool) -> list[Keys] | 
     return sets
 
 
+def keys_of(*items: ast.Expr) -> Keys:
+    """Parentheses only gather keys, however deep."""
+    return tuple(
+        key for item in items for key in (keys_of(*item.items) if isinstance(item, ast.RowExpr) else (item,))
+    )
+
+
 def _ways(item: ast.Expr) -> list[Keys]:
     if not isinstance(item, ast.GroupingSet):
-        return [item.items if isinstance(item, ast.RowExpr) else (item,)]
+        return [keys_of(item)]
     if item.kind == "SETS":
         return [way for inner in item.items for way in _ways(inner)]
-    parts = [i.items if isinstance(i, ast.RowExpr) else (i,) for i in item.items]
+    parts = [keys_of(i) for i in item.items]
     if item.kind == "ROLLUP":
         return [tuple(chain.from_iterable(parts[:count])) for count in range(len(parts), -1, -1)]
     if len(parts) > CUBE_MAX:

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.coerce import unify
-from txndb.sql.plan.expr import Bound, Coalesce, Col, Param, transform
+from txndb.sql.plan.expr import Bound, Coalesce, Col, Const, Param, transform
 from txndb.sql.plan.inline import inlined
-from txndb.sql.plan.logical import Apply, Filter, Join, JoinKind, Logical, is_volatile_plan
+from txndb.sql.plan.logical import Apply, Filter, Join, JoinKind, Logical, Project, Scan, is_volatile_plan
 from txndb.sql.plan.scope import Scope, ScopeColumn, Statement
 from txndb.sql.plan.subqueries import where_reached
+from txndb.sql.types.core import BOOL
+
+PRESENT: Final = "(present)"
 
 BindItem = Callable[[ast.FromItem, Scope, Scope | None], Logical]
 
@@ -45,6 +48,8 @@ def bind_join(
     lateral = Scope(visible)
     visible.forbidden = kind in ("RIGHT", "FULL")
     right = bind_item(item.right, right_names, lateral if looks_back(item.right) else None)
+    left = marked(binder.st, left, left_names) if kind in ("RIGHT", "FULL") else left
+    right = marked(binder.st, right, right_names) if kind in ("LEFT", "FULL") else right
     names.merge(left_names)
     names.merge(right_names)
     conditions = _merge_columns(binder.st, item, left_names, right_names, names)
@@ -57,6 +62,20 @@ def bind_join(
         plan = exprs.take_applies(joined(binder.st, kind, left, right, [], lateral))
         return (Filter(plan.columns, plan, tuple(conditions)) if conditions else plan), names
     return joined(binder.st, kind, left, right, conditions, lateral), names
+
+
+def marked(st: Statement, side: Logical, names: Scope) -> Logical:
+    """A side that may be missing, with a column that tells its absence from a row of NULLs."""
+    unmarked = [table for table in names.tables if table not in names.marks]
+    if not unmarked:
+        return side
+    if isinstance(side, Scan):  # it stays one, so that an index can serve the join
+        by_position = dict(zip((column.position for column in side.table.columns), side.columns, strict=True))
+        names.marks |= dict.fromkeys(unmarked, by_position[side.table.primary.columns[0]])
+        return side
+    mark = st.new_col(BOOL, PRESENT)
+    names.marks |= dict.fromkeys(unmarked, mark)
+    return Project((*side.columns, mark), side, (*side.columns, Const(BOOL, True)))
 
 
 def joined(

@@ -31,7 +31,8 @@ class Recursion(msgspec.Struct):
     columns: tuple[Col, ...]
     number: int
     parent: Scope | None
-    uses: int = 0
+    uses: set[int] = set()
+    """Where it is named; a common table within the second query is bound at each of its own uses."""
     added: int = 0
     """How many of the columns are those of SEARCH and CYCLE."""
 
@@ -185,8 +186,8 @@ def _rounds(
 def reference(st: Statement, recursion: Recursion, scope: Scope, position: int) -> tuple[Logical, list[str]]:
     """The common table's name in its own second query."""
     name = recursion.table.name
-    recursion.uses += 1
-    if recursion.uses > 1:
+    recursion.uses.add(position)
+    if len(recursion.uses) > 1:
         message = f'recursive reference to query "{name}" must not appear more than once'
         raise sql_error("42P19", message, position=position)
     if any(

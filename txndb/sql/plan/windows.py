@@ -7,7 +7,8 @@ order alike share one operator, and its sort.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Protocol
+from functools import partial
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -15,7 +16,8 @@ from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.coerce import coerce, type_display, unify
-from txndb.sql.plan.expr import Aggregate, Bound, Frame, WindowCall, columns_of, transform, walk
+from txndb.sql.plan.expr import Aggregate, Bound, Call, Frame, WindowCall, columns_of, transform, walk
+from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Logical, Window
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types import type_by_oid
@@ -26,6 +28,7 @@ class ExprBinder(Protocol):
     """What this needs of the binder of expressions."""
 
     st: Statement
+    applies: list[Any]
 
     def bind(self, node: ast.Expr) -> Bound:
         """Bind one expression."""
@@ -173,7 +176,9 @@ def _frame(binder: ExprBinder, spec: ast.WindowSpec, order: tuple[tuple[Bound, b
         raise sql_error("42P20", problem, position=start.pos if "cannot be" in problem else end.pos)
     if frame.mode == "GROUPS" and not order:
         raise sql_error("42P20", "GROUPS mode requires an ORDER BY clause", position=position)
-    bounds = [_offset(binder, frame.mode, bound, order, position) for bound in (start, end)]
+    bounds = [
+        _offset(binder, frame.mode, bound, order, position, first=bound is start) for bound in (start, end)
+    ]
     value = None
     if frame.mode == "RANGE" and any(bound.kind == "OFFSET" for bound in (start, end)):
         value = _measured(binder.st, order[0][0])
@@ -209,11 +214,14 @@ def _offset(
     bound: ast.FrameBound,
     order: tuple[tuple[Bound, bool, bool], ...],
     position: int,
+    *,
+    first: bool,
 ) -> tuple[Bound | None, Bound | None]:
     """A bound's distance, and with RANGE the value that far from the current row's."""
     if bound.offset is None:
         return None, None
-    offset = binder.bind(bound.offset)
+    known = len(binder.applies)
+    offset = inlined(binder.st, binder.applies, binder.bind(bound.offset), known)
     if columns_of(offset):
         raise sql_error("42P10", f"argument of {mode} must not contain variables", position=bound.offset.pos)
     if mode != "RANGE":
@@ -231,7 +239,15 @@ def _offset(
     distance = INTERVAL if key.type.category in "DT" else value.type
     offset = coerce(binder.st, offset, distance, "i", position=bound.offset.pos)
     limit = binder.operator("-" if bound.preceding != descending else "+", value, offset, bound.offset.pos)
+    if key.type.kind in ("float", "decimal"):
+        end = "-inf" if first != descending else "inf"
+        limit = Call(limit.type, f"at most {end}", (limit, value), partial(_defined_limit, end))
     return offset, limit
+
+
+def _defined_limit(end: str, limit: Any, value: Any) -> Any:
+    """An infinite distance from an infinite value reaches all numbers, though the difference is NaN."""
+    return type(limit)(end) if limit != limit and value == value else limit
 
 
 def _measured(st: Statement, key: Bound) -> Bound | None:
@@ -240,6 +256,8 @@ def _measured(st: Statement, key: Bound) -> Bound | None:
         return coerce(st, key, NUMERIC, "i")
     if key.type.oid == 1082:
         return coerce(st, key, TIMESTAMP, "i")
+    if key.type.oid == 1083:  # a frame does not go round midnight
+        return coerce(st, key, INTERVAL, "e")
     if key.type.oid == 700:
         return coerce(st, key, FLOAT8, "i")
     return key if key.type.oid in (701, 1700, 1114, 1184, 1186) else None

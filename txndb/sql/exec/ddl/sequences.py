@@ -10,10 +10,10 @@ from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.find import must_be_here
 from txndb.sql.exec.ddl.schemas import find_object
+from txndb.sql.exec.ddl.temporary import schema_for
 from txndb.sql.exec.sequences import Counter
 from txndb.sql.parse import ast
 from txndb.sql.plan.coerce import resolve_type_name
-from txndb.sql.plan.scope import target_schema_id
 
 _LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
 
@@ -21,7 +21,7 @@ _LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
 async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
     """CREATE SEQUENCE."""
     must_be_here(c.info, node.name)
-    schema_id = target_schema_id(c.catalog, c.info, node.name)
+    schema_id = await schema_for(c, node.name, node.persistence)
     name = node.name.name
     if c.catalog.name_taken(c.info.database_id, schema_id, name):
         if not node.if_not_exists:

@@ -25,6 +25,7 @@ from txndb.sql.plan.logical import (
     Shared,
     Sort,
     Window,
+    is_volatile_plan,
 )
 
 
@@ -62,6 +63,8 @@ def _prune(node: Logical, needed: set[int]) -> Logical:
             return node.with_inputs((_prune(node.input, kept),))
         case SetOp() | Shared() | Recursive():
             return node.with_inputs(tuple(_prune(i, {c.id for c in i.columns}) for i in node.inputs()))
+        case Apply() if _is_unread(node, needed):
+            return _prune(node.input, needed)
         case Apply():
             outer = {c.id for c, _ in node.outer}
             subplan = _prune(node.subplan, {c.id for c in node.subplan.columns})
@@ -74,3 +77,9 @@ def _project(node: Project, needed: set[int]) -> Logical:
     kept = [(c, e) for c, e in zip(node.columns, node.exprs, strict=True) if c.id in needed or is_volatile(e)]
     below = _prune(node.input, _used(e for _, e in kept))
     return Project(tuple(c for c, _ in kept), below, tuple(e for _, e in kept))
+
+
+def _is_unread(node: Apply, needed: set[int]) -> bool:
+    """A subquery whose value nobody reads is not run, as in PostgreSQL: it may be dear, or fail."""
+    has_value = not node.kind.startswith("lateral") and not node.first
+    return has_value and node.columns[-1].id not in needed and not is_volatile_plan(node.subplan)

@@ -47,7 +47,8 @@ class PreparedStatements:
         """(name, text, time, parameters' types, whether PREPARE made it) of each."""
         for made, by_statement in ((self.by_statement, True), (self.by_message, False)):
             for one in made.values():
-                yield one.name, one.text, one.made_us, list(one.param_oids), by_statement
+                if one.name:
+                    yield one.name, one.text, one.made_us, list(one.param_oids), by_statement
 
     def deallocate(self, name: str) -> None:
         """DEALLOCATE of one; 26000 if there is none."""

@@ -1,0 +1,43 @@
+"""`rank(v) WITHIN GROUP (ORDER BY k)` and its kin: where a further row would stand, which is a matter of counting."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from txndb.errors import sql_error
+from txndb.sql.parse import ast
+
+HYPOTHETICAL: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
+_ONE: Final = ast.Literal("integer", 1)
+
+
+def as_counts(call: ast.FunctionCall) -> ast.Expr:
+    """The call as an expression over `count`."""
+    name = call.name[-1]
+    if len(call.args) != len(call.within):
+        message = f"function {name} needs as many direct arguments as ordering columns"
+        raise sql_error("42883", message, position=call.pos)
+    keys = ast.RowExpr(tuple(key.expr for key in call.within))
+
+    def count(condition: ast.Expr) -> ast.Expr:
+        condition = condition if call.filter is None else ast.BoolOp("AND", (call.filter, condition))
+        return ast.FunctionCall(("count",), (keys,), name == "dense_rank", filter=condition, pos=call.pos)
+
+    before = count(_comes_before(call.within, call.args, or_ties=name == "cume_dist"))
+    rank = ast.Binary("+", before, _ONE)
+    rows = ast.Cast(count(ast.Literal("boolean", True)), ast.TypeName(("float8",)))
+    if name == "percent_rank":
+        return ast.Binary("/", before, ast.FunctionCall(("greatest",), (rows, _ONE)))
+    return ast.Binary("/", rank, ast.Binary("+", rows, _ONE)) if name == "cume_dist" else rank
+
+
+def _comes_before(keys: Sequence[ast.SortKey], values: Sequence[ast.Expr], *, or_ties: bool) -> ast.Expr:
+    if not keys:
+        return ast.Literal("boolean", or_ties)
+    key, value = keys[0], values[0]
+    nulls_first = key.descending if key.nulls is None else key.nulls == "FIRST"
+    by_value = ast.Binary(">" if key.descending else "<", key.expr, value, pos=value.pos)
+    decided = ast.FunctionCall(("coalesce",), (by_value, ast.IsTest(key.expr, "NULL", not nulls_first)))
+    differs = ast.When(ast.IsDistinct(key.expr, value, pos=value.pos), decided)
+    return ast.Case(None, (differs,), _comes_before(keys[1:], values[1:], or_ties=or_ties))
