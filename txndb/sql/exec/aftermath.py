@@ -7,7 +7,9 @@ Actions change rows themselves, which adds to the queue. What is deferred waits 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from functools import partial
+from itertools import groupby
 
 from txndb.encoding.keys import prefix_end
 from txndb.sql.catalog.descriptors import TableDesc
@@ -16,6 +18,7 @@ from txndb.sql.exec.deferred import Waiting
 from txndb.sql.exec.operators.base import Rows
 from txndb.sql.exec.references import check_children, reference_of, references_to
 from txndb.sql.exec.table import IndexCodec, TableCodec, table_codec
+from txndb.sql.exec.triggers import fire_deferred
 from txndb.sql.exec.writer import in_turns, txn_of, unique_violation
 from txndb.sql.plan.related import keyed_columns, tested_columns
 from txndb.txn.api import Lock
@@ -31,6 +34,10 @@ async def settle(x: ExecContext) -> None:
         await _follow(queue[done], x)
         done += 1
     x.changed = None
+    after, x.work.triggers = x.work.triggers, None
+    if after is not None and (after.rows or after.statements):
+        x = x.with_view(txn_of(x))  # also those that are not volatile see what the statement has done
+        await x.env.routines.entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
 
 
 async def _follow(changed: Changed, x: ExecContext) -> None:
@@ -106,12 +113,23 @@ async def settle_deferred(x: ExecContext, constraints: Sequence[int] | None = No
     for one in before.waiting:
         wanted = constraints is None or one.constraint_id in constraints
         (due if wanted else deferred.waiting).append(one)
+    for triggers, some in groupby(due, key=lambda one: one.firing is not None):
+        if triggers:
+            firings = [one.firing for one in some]
+            await x.env.routines.entered(x, partial(fire_deferred, x, firings), {one.table_id for one in due})
+        else:
+            await _test_all(some, x)
+
+
+async def _test_all(due: Iterable[Waiting], x: ExecContext) -> None:
+    deferred = x.deferred
+    modes = deferred.of_all, deferred.said
     deferred.of_all, deferred.said = False, {}
     try:
         for one in due:
             await _test(one, x)
     finally:
-        deferred.of_all, deferred.said = before.of_all, before.said
+        deferred.of_all, deferred.said = modes
 
 
 async def _test(one: Waiting, x: ExecContext) -> None:

@@ -37,6 +37,7 @@ from txndb.sql.exec.operators.window import Function, Window
 from txndb.sql.exec.program import make_program
 from txndb.sql.exec.table import TableCodec, table_codec
 from txndb.sql.plan import physical as ph
+from txndb.sql.plan.calls import calls_volatile
 from txndb.sql.plan.expr import OUTER_PARAM, Bound, Col, Const, columns_of, is_volatile
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.types import group_key, sort_key
@@ -52,6 +53,8 @@ class Builder:
         self.param_count = param_count
         self.unfinished: list[LongRows] = []
         """What is compiled in turns, or when it first runs."""
+        self.may_write = False
+        """Whether the plan calls a volatile function of a user's."""
         self._locking = 0
         """How many of the scans built so far lock their rows."""
 
@@ -147,6 +150,8 @@ class Builder:
         return ops.Constant(function_rows(parts, args, types, node.ordinality))
 
     def _constant(self, node: ph.ConstantRows) -> ops.Operator:
+        if self.may_write and any(map(calls_volatile, node.exprs)):
+            return ops.Singly(*(ops.Constant(self.constant((row,))) for row in node.exprs))
         return ops.Constant(self.constant(node.exprs))
 
     def constant(self, exprs: Sequence[Sequence[Bound]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
@@ -163,13 +168,17 @@ class Builder:
 
     def _filter(self, node: ph.FilterRows) -> ops.Operator:
         below = self.build(node.input)
+        if self.may_write and calls_volatile(node.conditions):
+            below = ops.Singly(below)
         if _is_gate(node):
             return ops.Gate(below, row_condition(self.gen(), node.conditions))
         return ops.Filter(below, batch_filter(self.gen(node.input), node.conditions))
 
     def _project(self, node: ph.ProjectRows) -> ops.Operator:
         below = node.input
-        if isinstance(below, ph.FilterRows) and not _is_gate(below):
+        if self.may_write and calls_volatile(node.exprs):
+            return ops.Project(ops.Singly(self.build(below)), batch_project(self.gen(below), node.exprs))
+        if isinstance(below, ph.FilterRows) and not _is_gate(below) and not self.may_write:
             made = batch_project(self.gen(below.input), node.exprs, below.conditions)
             return ops.Project(self.build(below.input), made)
         return ops.Project(self.build(below), batch_project(self.gen(below), node.exprs))

@@ -12,6 +12,7 @@ from typing import Any
 
 from txndb.errors import InternalError
 from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
+from txndb.sql.exec.frozen import Frozen
 from txndb.sql.exec.operators.base import Operator, Rows
 from txndb.txn.api import KeyValue, Lock, Txn
 
@@ -100,7 +101,8 @@ class Chosen(Operator):
         self.keys_of = keys_of
 
     async def collect(self, x: ExecContext) -> Rows:
-        if type(x.view) is not StatementView:
+        view = x.view.below if type(x.view) is Frozen else x.view
+        if type(view) is not StatementView:
             return await self.input.collect(x)
         before = dict(x.shared)
 
@@ -109,7 +111,11 @@ class Chosen(Operator):
             x.shared.update(before)
             return self.input.collect(x)
 
-        return await x.view.choose(read, self.keys_of)
+        if view is x.view:
+            return await view.choose(read, self.keys_of)
+        with x.env.routines.nesting.savepoint() as undo:  # functions do more than write rows
+            return await view.choose(lambda: undo() or read(), self.keys_of)
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        return super().batches(x) if type(x.view) is StatementView else self.input.batches(x)
+        view = x.view.below if type(x.view) is Frozen else x.view
+        return super().batches(x) if type(view) is StatementView else self.input.batches(x)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, NamedTuple
 
 from txndb.errors import FeatureNotSupportedError, LimitError
@@ -41,7 +41,7 @@ class NeedNumbers(FeatureNotSupportedError):
         self.sequence_id = sequence_id
 
 
-Refill = Callable[[NeedNumbers, int], Awaitable[None]]
+Refill = Callable[[NeedNumbers, int], Coroutine[Any, Any, None]]
 
 
 async def refilled(
@@ -82,9 +82,16 @@ _NOTHING_DEFERRED = Deferred()
 class Work:
     """What a statement counts together with its subqueries."""
 
-    __slots__ = ("rows", "usage")
+    __slots__ = ("block", "rows", "triggers", "usage", "watchers")
+
+    block: Any
+    """The session's transaction, for the statements of the functions that it calls."""
 
     def __init__(self) -> None:
+        self.triggers: Any = None
+        """Those that it has still to fire (`triggers.AfterTriggers`)."""
+        self.watchers: Sequence[Any] = ()
+        """The statements under way that must not see what it writes (`frozen.Frozen`)."""
         self.rows = 0
         """Worked on since others had a turn."""
         self.usage: Usage | None = None

@@ -17,6 +17,8 @@ class Waiting(NamedTuple):
     """Of the table it refers to: rows whose keys were deleted or changed, as they were."""
     gone_from: int = 0
     """The id of that table."""
+    firing: Any = None
+    """Of a constraint trigger: its call (`triggers.Firing`)."""
 
 
 class Deferred:
@@ -43,6 +45,11 @@ class Deferred:
         made = Deferred()
         made.waiting, made.of_all, made.said = list(self.waiting), self.of_all, dict(self.said)
         return made
+
+    def become(self, other: Deferred) -> Deferred:
+        """Go back to a copy."""
+        self.waiting, self.of_all, self.said = other.waiting, other.of_all, other.said
+        return self
 
     def concerns(self, table_id: int) -> bool:
         """Whether rows of the table were changed that something waits for."""

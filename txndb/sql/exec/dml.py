@@ -37,7 +37,7 @@ class DmlResult(msgspec.Struct):
     rows: Rows | None = None
 
 
-class _Returning:
+class Returning:
     """RETURNING over stored rows."""
 
     def __init__(self, exprs: tuple[Bound, ...] | None, layout: dict[int, int], params: int) -> None:
@@ -58,7 +58,7 @@ class Insert:
             self.codec, plan.layout, plan.checks, builder.param_count, plan.generated
         )
         self.writer = RowWriter(self.codec)
-        self.returning = _Returning(plan.returning, plan.layout, builder.param_count)
+        self.returning = Returning(plan.returning, plan.layout, builder.param_count)
         self.conflict = None
         if plan.conflict is not None:
             self.conflict = OnConflict(self, plan.conflict, builder.param_count)
@@ -130,7 +130,7 @@ class OnConflict:
         after_them: Rows = []
         try:
             for row in rows:
-                existing = await self._existing(row, txn)
+                existing = await self.existing(row, txn)
                 done = await self._one(row, existing, touched, txn, x)
                 if done is None:
                     continue
@@ -164,12 +164,7 @@ class OnConflict:
         if self.make is None:
             return None
         if codec.key_of(existing) in touched:
-            raise sql_error(
-                "21000",
-                "ON CONFLICT DO UPDATE command cannot affect row a second time",
-                hint="Ensure that no rows proposed for insertion within the same command have duplicate "
-                "constrained values.",
-            )
+            raise affected_twice("ON CONFLICT DO UPDATE")
         both = [existing + row]
         if self.keep is not None and not await x.call(self.keep, both):
             return None
@@ -180,7 +175,7 @@ class OnConflict:
         await replace_rows(codec, txn, [existing], [changed])
         return changed  # type: ignore[no-any-return]
 
-    async def _existing(self, row: Row, txn: Txn) -> Row | None:
+    async def existing(self, row: Row, txn: Txn) -> Row | None:
         """The first row in conflict on an arbiter."""
         codec = self.insert_of.codec
         for index, key in self._keys(row, self.arbiters):
@@ -212,7 +207,7 @@ class Update:
             self.codec, plan.layout, plan.checks, builder.param_count, plan.generated
         )
         self.writer = RowWriter(self.codec)
-        self.returning = _Returning(plan.returning, plan.input.layout, builder.param_count)
+        self.returning = Returning(plan.returning, plan.input.layout, builder.param_count)
         assigned = frozenset(given) | {position for position, _ in plan.generated}
         keyed = {p for c in (self.codec.primary, *self.codec.secondary) for p in (*c.columns, *c.written)}
         keyed.update(p for inverted in self.codec.inverted for p in inverted.written)
@@ -258,7 +253,7 @@ class Delete:
         self.input: Operator = builder.root(plan.input, self.codec)
         self.joined = plan.input.width > self.codec.width
         self.writer = RowWriter(self.codec)
-        self.returning = _Returning(plan.returning, plan.input.layout, builder.param_count)
+        self.returning = Returning(plan.returning, plan.input.layout, builder.param_count)
 
     async def run(self, x: ExecContext) -> DmlResult:
         """Delete all rows of the input."""
@@ -267,6 +262,12 @@ class Delete:
             rows = _first_of_each(self.codec, rows)
         await self.writer.delete(rows, x)
         return await self.returning.result(len(rows), rows, x)
+
+
+def affected_twice(command: str) -> SqlError:
+    """Two rows of a statement's source mean the same one of its target."""
+    hint = "Ensure that no two rows of the source have the same key."
+    return sql_error("21000", f"{command} command cannot affect row a second time", hint=hint)
 
 
 def _first_of_each(codec: TableCodec, rows: Rows) -> Rows:

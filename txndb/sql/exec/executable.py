@@ -6,8 +6,10 @@ rows; `stream` gives a query's rows in batches (portals with a row limit).
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Generator, Sequence
-from typing import Any, Final
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Sequence
+from contextlib import nullcontext
+from functools import partial
+from typing import Any, Final, TypeVar, cast
 
 from txndb.errors import InternalError
 from txndb.sql.catalog.snapshot import Catalog
@@ -17,7 +19,9 @@ from txndb.sql.exec.build import Builder
 from txndb.sql.exec.codegen import Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.dml import Delete, DmlResult, Insert, Update
-from txndb.sql.exec.operators.base import Operator, Rows
+from txndb.sql.exec.frozen import watching
+from txndb.sql.exec.operators.base import Limit, Operator, Rows
+from txndb.sql.exec.rowbyrow import ChangeRowByRow, InsertRowByRow
 from txndb.sql.exec.together import run_together
 from txndb.sql.plan.expr import Col, Const
 from txndb.sql.plan.physical import (
@@ -38,6 +42,8 @@ from txndb.sql.plan.physical import (
 )
 from txndb.sql.plan.system_rows import scans_of_one
 
+T = TypeVar("T")
+
 SHORT_ROWS: Final = 1000
 
 
@@ -45,6 +51,7 @@ class Executable:
     """A compiled plan."""
 
     __slots__ = (
+        "calls",
         "changes",
         "infos",
         "kind",
@@ -74,19 +81,22 @@ class Executable:
         self.param_types: tuple[Any, ...] = plan.param_types
         self.outer_count = plan.outer_count
         self.locks = plan.locks
-        self.read_only = plan.kind == "SELECT" and not plan.locks
+        self.read_only = plan.kind == "SELECT" and not plan.locks and not plan.may_write
+        self.calls = plan.calls
         self.may_be_long = self.read_only and _may_be_long(plan.root)
         """Whether a query may have more rows than one wants to have in memory."""
         builder = Builder(catalog, len(plan.param_types))
+        builder.may_write = plan.may_write
         self.unfinished = builder.unfinished
         """Long lists of rows that are not compiled yet; they are at their first use at the latest."""
         root = plan.root
-        self.operator: Operator | Insert | Update | Delete
+        change = _row_by_row if plan.calls else _change
+        self.operator: Operator | Insert | Update | Delete | ChangeRowByRow
         if isinstance(root, Physical):
             self.operator = builder.root(_compact(root, plan))
         else:
-            self.operator = _change(builder, root)
-        self.changes = [(number, _change(builder, change)) for number, change in plan.changes]
+            self.operator = change(builder, root)
+        self.changes = [(number, change(builder, one)) for number, one in plan.changes]
 
     def finish(self) -> Generator[None, None, None]:
         """Compile what is left, in turns."""
@@ -99,13 +109,45 @@ class Executable:
 
     async def run(self, x: ExecContext) -> tuple[int, Rows]:
         """All of it: (rows affected or returned, rows for the client)."""
-        if self.changes:
-            made: tuple[int, Rows] = await run_together(x, self.changes, self._run)
+        if self.calls:
+            made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
+        elif self.changes:
+            made = await run_together(x, self.changes, self._run)
         else:
             made = await self._run(x)
         if x.changed is not None:
             await settle(x)
         return made
+
+    async def enter(self, x: ExecContext, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a part of it, so that it can call users' functions, and does not see what is written meanwhile."""
+        if not self.calls:
+            return await work()
+        view = x.view
+        try:
+            with nullcontext(view) if self.read_only else watching(x) as x.view:
+                return cast(T, await x.env.routines.entered(x, work, self.plan.relations))
+        finally:
+            x.view = view
+
+    async def _in_order(self, x: ExecContext) -> tuple[int, Rows]:
+        """The changes in WITH that something reads come first, the others last, as in PostgreSQL."""
+        for number, change in self.changes[: self.plan.changes_read]:
+            x.working[number] = (await change.run(x)).rows or []
+        made = await self._run(x)
+        for number, change in self.changes[self.plan.changes_read :]:
+            x.working[number] = (await change.run(x)).rows or []
+        return made
+
+    async def first(self, x: ExecContext, count: int) -> tuple[int, Rows]:
+        """`run`, but that a query stops after so many rows."""
+        if not isinstance(self.operator, Operator):
+            return await self.run(x)
+        if self.changes or not (self.may_be_long or self.calls):
+            rows = (await self.run(x))[1][:count]
+        else:
+            rows = await self.enter(x, partial(Limit(self.operator, lambda *_: (count, 0)).collect, x))
+        return len(rows), rows
 
     async def _run(self, x: ExecContext) -> tuple[int, Rows]:
         operator = self.operator
@@ -119,11 +161,25 @@ class Executable:
         """A query's rows in batches."""
         if not isinstance(self.operator, Operator):
             raise InternalError("only a query can be streamed")
-        return self._whole(x) if self.changes else self.operator.batches(x)
+        if self.changes or self.plan.may_write:
+            return self._whole(x)
+        batches = self.operator.batches(x)
+        return self._entering(x, batches) if self.calls else batches
+
+    async def _entering(self, x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+        async def more() -> Rows | None:
+            return await anext(batches, None)
+
+        while (batch := await x.env.routines.entered(x, more, self.plan.relations)) is not None:
+            yield batch
 
     async def _whole(self, x: ExecContext) -> AsyncIterator[list[Row]]:
         _, rows = await self.run(x)
         yield rows
+
+
+def _row_by_row(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> Insert | ChangeRowByRow:
+    return InsertRowByRow(builder, root) if isinstance(root, InsertPlan) else ChangeRowByRow(builder, root)
 
 
 def _change(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> Insert | Update | Delete:
@@ -152,7 +208,7 @@ def _may_be_long(node: Any) -> bool:
 def _compact(root: Physical, plan: Plan) -> Physical:
     """The root with rows of exactly the output columns."""
     count = len(plan.output or ())
-    if plan.slots == tuple(range(count)) and root.width == count:
+    if plan.procedure is not None or (plan.slots == tuple(range(count)) and root.width == count):
         return root
     by_slot: dict[int, int] = {slot: column for column, slot in root.layout.items()}
     assert plan.output is not None

@@ -28,11 +28,12 @@ from txndb.sql.exec.deferred import Waiting
 from txndb.sql.exec.dml import Update
 from txndb.sql.exec.operators.base import Rows
 from txndb.sql.exec.program import make_program
+from txndb.sql.exec.rowbyrow import ChangeRowByRow
 from txndb.sql.exec.table import IndexCodec, TableCodec, column_type, table_codec
 from txndb.sql.exec.writer import RowWriter, in_turns, txn_of, value_text
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col, InList, Param
-from txndb.sql.plan.physical import UpdatePlan
+from txndb.sql.plan.physical import DeletePlan, UpdatePlan
 from txndb.sql.plan.planner import plan_statement
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.core import BOOL
@@ -82,7 +83,7 @@ class Reference:
             forms=self.key.forms,
         )
         self._path, self._depth = self._best_path()
-        self._setters: dict[tuple[str, ...], Update] = {}
+        self._setters: dict[tuple[str, ...], Update | ChangeRowByRow] = {}
         self._filters: dict[int, Filter | None] = {}
         """What finds rows of the child by the first column of the foreign key, by the number of values."""
 
@@ -198,7 +199,9 @@ class Reference:
         elif action == "c" and not new:
             writer = RowWriter(self.child)
             async for rows in self._children(gone, x, Lock.EXCLUSIVE):
-                await writer.delete(rows, x)
+                await (self._setter((), (), x).change if self.child.table.triggers else writer.delete)(
+                    rows, x
+                )
         elif action == "c":
             await self._follow(gone, successor, x)
         else:
@@ -305,9 +308,11 @@ class Reference:
         if what == "DEFAULT":  # which may be the very key that went
             await self.check_gone(gone, x)
 
-    def _setter(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> Update:
-        """An UPDATE of the child that sets these columns, to be given the rows."""
-        known = (type(values[0]).__name__, *names)
+    def _setter(
+        self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext
+    ) -> Update | ChangeRowByRow:
+        """An UPDATE of the child that sets these columns, or without any a DELETE, to be given the rows."""
+        known = (*(type(value).__name__ for value in values), *names)
         made = self._setters.get(known)
         if made is None:
             table, session = self.child.table, cast(CatalogContext, x.env.session)
@@ -322,9 +327,15 @@ class Reference:
             )
             given = [t for t in map(self.parent.types.__getitem__, self.key.columns) if t is not None]
             statement = Statement(x.catalog, session.info, session.virtual, list(given), x.env)
-            plan = plan_statement(statement, node)
-            assert isinstance(plan.root, UpdatePlan)
-            made = self._setters[known] = Update(Builder(x.catalog, len(plan.param_types)), plan.root)
+            plan = plan_statement(statement, node if names else ast.Delete(node.table, None))
+            builder, root = Builder(x.catalog, len(plan.param_types)), plan.root
+            assert isinstance(root, UpdatePlan | DeletePlan)
+            made = (
+                Update(builder, root)
+                if isinstance(root, UpdatePlan) and not plan.calls
+                else ChangeRowByRow(builder, root)
+            )
+            self._setters[known] = made
         return made
 
 

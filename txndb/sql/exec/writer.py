@@ -165,6 +165,8 @@ class RowWriter:
 
     def tell(self, x: ExecContext, old: Rows, new: Rows) -> None:
         """Rows were deleted (`new` is empty), inserted (`old` is), or changed one by one."""
+        for watcher in x.work.watchers:
+            watcher.note(self.codec, old, new, x.work)
         if self.tells and (old or new):
             if x.changed is None:
                 x.changed = []
@@ -273,13 +275,17 @@ def txn_of(x: ExecContext) -> Txn:
     return x.txn
 
 
-def write_row(codec: TableCodec, txn: Txn, row: Row) -> None:
-    """Put a row and its index entries."""
-    writes = [
+def row_writes(codec: TableCodec, row: Row) -> list[Write]:
+    """What is stored for a row: itself, then its index entries."""
+    return [
         (codec.key_of(row), codec.encode(row)),
         *(codec.entry(c, row) for c in codec.secondary if c.holds(row)),
     ]
-    for key, value in writes:
+
+
+def write_row(codec: TableCodec, txn: Txn, row: Row) -> None:
+    """Put a row and its index entries."""
+    for key, value in row_writes(codec, row):
         size_check(key, value)
         txn.put(key, value)
     _put_terms(codec, txn, row)

@@ -6,10 +6,11 @@ rows begin with the stored row of the target, which is therefore always the left
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.catalog.descriptors import (
@@ -29,14 +30,18 @@ from txndb.sql.plan.bind_query import QueryBinder, expand_star, output_name
 from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.deparse import deparse, quote_literal
 from txndb.sql.plan.domains import constrained
-from txndb.sql.plan.expr import Bound, Call, Col, Const, columns_of
+from txndb.sql.plan.expr import Bound, Call, Col, Const, MakeArray, columns_of
+from txndb.sql.plan.fields import all_fields
 from txndb.sql.plan.functions import served
+from txndb.sql.plan.inline import all_inlined, inlined
 from txndb.sql.plan.kept import parse_expression
-from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, ValuesRows
+from txndb.sql.plan.logical import Filter, Join, Logical, Project, ValuesRows
+from txndb.sql.plan.physical import MergeAction
 from txndb.sql.plan.related import use_children, use_parents
 from txndb.sql.plan.scope import Scope, Statement
-from txndb.sql.plan.subscripts import bind_assignment
-from txndb.sql.types.core import INT8, UNKNOWN, SqlType, type_by_oid
+from txndb.sql.plan.subscripts import with_part
+from txndb.sql.plan.targets import ChangeTarget
+from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, row_type, type_by_oid
 
 
 class Conflict(msgspec.Struct, frozen=True):
@@ -62,6 +67,8 @@ class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     conflict: Conflict | None = None
     returning: tuple[Bound, ...] | None = None
     names: tuple[str, ...] = ()
+    views: tuple[tuple[str, Bound], ...] = ()
+    actions: tuple[MergeAction, ...] = ()
 
 
 def column_type(column: ColumnDesc) -> SqlType:
@@ -134,6 +141,8 @@ def next_value_text(sequence: str) -> str:
 class DmlBinder:
     """Binds one data-changing statement."""
 
+    target: ChangeTarget
+
     def __init__(self, st: Statement) -> None:
         self.st = st
         self.queries = QueryBinder(st)
@@ -142,17 +151,20 @@ class DmlBinder:
 
     def insert(self, node: ast.Insert) -> BoundDml:
         """INSERT."""
-        table = self._target(node.table, node.with_)
-        targets = self._insert_columns(table, node)
-        source = self._insert_source(table, node, targets)
-        alias = node.alias or table.name
+        table = self.aim(node.table, node.with_, "INSERT")
+        source = self._insert_source(table, node)
+        alias = node.alias or node.table.name
         scan = make_scan(self.st, table, alias)
-        scope = self._scope(table, scan.columns, alias)
+        scope = self.target.scope(scan.columns, alias)
         conflict = None
         if node.on_conflict is not None:
             conflict = self._conflict(table, node.on_conflict, scope)
             if conflict.update:
-                use_children(self.st.catalog, table, frozenset(p for p, _ in conflict.assignments))
+                use_children(
+                    self.st.catalog,
+                    table,
+                    None if table.triggers else frozenset(p for p, _ in conflict.assignments),
+                )
         use_parents(self.st.catalog, table)
         returning, names = self._returning(node.returning, scope)
         return BoundDml(
@@ -163,76 +175,104 @@ class DmlBinder:
             checks=self.checks(table, scan.columns),
             generated=self.generated(table, scan.columns),
             conflict=conflict,
+            views=self.target.checked(scan.columns),
             returning=returning,
             names=names,
         )
 
-    def _target(self, name: ast.Name, with_: tuple[ast.CommonTable, ...]) -> TableDesc:
+    def aim(self, name: ast.Name, with_: tuple[ast.CommonTable, ...], event: str) -> TableDesc:
+        """Find the statement's target; the table that is changed."""
         self.st.define(with_, Scope())
-        return self.st.find_table(name)
+        self.target = ChangeTarget(self.queries, name, event)
+        return self.target.table
 
-    def _insert_columns(self, table: TableDesc, node: ast.Insert) -> list[ColumnDesc]:
-        visible = [c for c in table.columns if not c.hidden]
-        if not node.columns:
-            return visible
+    def insert_columns(self, node: ast.Insert, width: int) -> list[ColumnDesc]:
+        """The columns that are given values, `width` a row."""
+        names = node.columns or tuple(self.target.columns)[:width]
         found: list[ColumnDesc] = []
-        for name, position in zip(node.columns, node.column_positions, strict=True):
-            column = table.column(name)
-            if column is None or column.hidden:
-                raise sql_error(
-                    "42703",
-                    f'column "{name}" of relation "{table.name}" does not exist',
-                    position=position,
-                )
-            if column in found:
+        for at, name in enumerate(names):
+            position = node.column_positions[at] if node.columns else 0
+            column = self.target.column(name, position)
+            if column in found and not (node.parts and node.parts[at] and node.parts[found.index(column)]):
+                if name not in names[:at]:
+                    raise sql_error("42601", f'multiple assignments to same column "{column.name}"')
                 raise sql_error("42701", f'column "{name}" specified more than once', position=position)
             found.append(column)
         return found
 
-    def _insert_source(self, table: TableDesc, node: ast.Insert, targets: list[ColumnDesc]) -> Logical:
+    def _insert_source(self, table: TableDesc, node: ast.Insert) -> Logical:
         cols = tuple(self.st.new_col(INT8, f"p{i}") for i in range(table.next_position))
         if node.source is None:
             return ValuesRows(cols, (self._stored(table, {}),))
         query = node.source
         plain = not (query.order_by or query.limit or query.offset or query.with_)
         if isinstance(query.body, ast.Values) and plain:
-            return self._insert_values(table, query.body, targets, cols, node)
+            return self._insert_values(query.body, cols, node)
+        self.insert_columns(node, 0)  # their errors come first
         plan, _ = self.queries.bind_query(query, Scope(), keep_unknown=True)
-        places = target_places(query, len(plan.columns))
+        targets, places = (
+            self.insert_columns(node, len(plan.columns)),
+            target_places(query, len(plan.columns)),
+        )
         self._check_width(places, targets, node)
-        types = [column_type(c) for c in targets[: len(plan.columns)]]
+        types = [TEXT if node.parts and node.parts[at] else column_type(c) for at, c in enumerate(targets)]
         plan = self.queries.settle_unknown(plan, types)
-        given = {
-            c.position: assign(self.st, col, c, place)
-            for c, col, place in zip(targets, plan.columns, places, strict=False)
-            if _takes_value(c, node.overriding)
-        }
-        return Project(cols, plan, self._stored(table, given))
+        exprs = self.queries.exprs(Scope(), "INSERT")
+        values = [(at, *pair) for at, pair in enumerate(zip(plan.columns, places, strict=True))]
+        return Project(
+            cols, plan, all_inlined(self.st, exprs.applies, self._new_row(node, targets, values, exprs))
+        )
 
-    def _insert_values(
-        self,
-        table: TableDesc,
-        body: ast.Values,
-        targets: list[ColumnDesc],
-        cols: tuple[Col, ...],
-        node: ast.Insert,
-    ) -> Logical:
+    def _insert_values(self, body: ast.Values, cols: tuple[Col, ...], node: ast.Insert) -> Logical:
         exprs = self.queries.exprs(Scope(), "VALUES")
+        targets = self.insert_columns(node, len(body.rows[0]))
         rows: list[tuple[Bound, ...]] = []
         for row in body.rows:
             if len(row) != len(body.rows[0]):
                 raise sql_error("42601", "VALUES lists must all be the same length", position=row[0].pos)
-            self._check_width([value.pos for value in row], targets, node)
-            given: dict[int, Bound] = {}
-            for column, value in zip(targets, row, strict=False):
-                if not isinstance(value, ast.Default) and _takes_value(column, node.overriding):
-                    given[column.position] = assign(self.st, exprs.bind(value), column, start_of(value))
-            rows.append(self._stored(table, given))
-        if exprs.applies:
-            if len(rows) > 1:
-                raise FeatureNotSupportedError("subqueries in VALUES of several rows", position=body.pos)
-            return Project(cols, exprs.take_applies(ValuesRows((), ((),))), rows[0])
+            stored = self.values_row(node, targets, row, exprs)
+            if exprs.applies and len(body.rows) == 1:
+                return Project(cols, exprs.take_applies(ValuesRows((), ((),))), stored)
+            rows.append(all_inlined(self.st, exprs.applies, stored))
         return ValuesRows(cols, tuple(rows))
+
+    def values_row(
+        self, node: ast.Insert, targets: list[ColumnDesc], row: Sequence[ast.Expr], exprs: ExprBinder
+    ) -> tuple[Bound, ...]:
+        """The stored row for one of VALUES."""
+        self._check_width([value.pos for value in row], targets, node)
+        for part, value in zip(node.parts, row, strict=False):
+            _refuse_default(part, value)
+        values = (
+            (at, exprs.bind(v), start_of(v)) for at, v in enumerate(row) if not isinstance(v, ast.Default)
+        )
+        return self._new_row(node, targets, values, exprs)
+
+    def _new_row(
+        self,
+        node: ast.Insert,
+        targets: list[ColumnDesc],
+        values: Iterable[tuple[int, Bound, int]],
+        exprs: ExprBinder,
+    ) -> tuple[Bound, ...]:
+        """`values`: the number of a target, what it is given, and where that is written."""
+        given: dict[int, Bound] = {}
+        partly: set[int] = set()
+        for at, value, place in values:
+            column = targets[at]
+            if not _takes_value(column, node.overriding):
+                continue
+            if node.parts and (part := node.parts[at]) is not None:
+                old = given.get(column.position, Const(column_type(column), None))
+                given[column.position] = self._part(column, part, value, place, exprs, old)
+                partly.add(column.position)
+            else:
+                given[column.position] = assign(self.st, value, column, place)
+        return self._stored(self.target.table, self._whole(given, partly))
+
+    def _default(self, column: ColumnDesc) -> Bound:
+        of_view = self.target.defaults.get(column.position)
+        return default_of(self.st, column if of_view is None else replace(column, default=of_view))
 
     def _check_width(self, places: list[int], targets: list[ColumnDesc], node: ast.Insert) -> None:
         """42601 unless there are as many expressions (at `places`) as columns."""
@@ -254,7 +294,7 @@ class DmlBinder:
             elif column is None:
                 row.append(Const(INT8, None))
             else:
-                row.append(default_of(self.st, column))
+                row.append(self._default(column))
         return tuple(row)
 
     def _conflict(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> Conflict:
@@ -271,12 +311,10 @@ class DmlBinder:
         excluded = make_scan(self.st, table, "excluded").columns
         both = Scope()
         both.merge(scope)
-        both.merge(self._scope(table, excluded, "excluded"))
+        both.merge(self.target.scope(excluded, "excluded"))
         exprs = self.queries.exprs(both, "ON CONFLICT DO UPDATE")
-        assignments = self._assignments(table, node.assignments, exprs, scope)
-        condition = exprs.bind_condition(node.where, "WHERE") if node.where is not None else None
-        if exprs.applies:
-            raise FeatureNotSupportedError("subqueries in ON CONFLICT DO UPDATE", position=node.pos)
+        assignments = self.in_place(exprs, self.assignments(node.assignments, exprs, scope))
+        condition = self.condition(node.where, exprs, "WHERE") if node.where is not None else None
         return Conflict(arbiters, True, assignments, condition, excluded)
 
     def _arbiters(self, table: TableDesc, node: ast.OnConflict) -> tuple[int, ...]:
@@ -309,7 +347,7 @@ class DmlBinder:
         for element in node.elements:
             column = None
             if isinstance(element.expr, ast.ColumnRef):
-                column = table.column(element.expr.parts[-1])
+                column = self.target.columns.get(element.expr.parts[-1])
                 if column is None:
                     name = element.expr.parts[-1]
                     raise sql_error("42703", f'column "{name}" does not exist', position=element.pos)
@@ -337,16 +375,17 @@ class DmlBinder:
 
     def update(self, node: ast.Update) -> BoundDml:
         """UPDATE."""
-        table = self._target(node.table, node.with_)
-        alias = node.alias or table.name
-        scan = msgspec.structs.replace(make_scan(self.st, table, alias), lock=2)
-        plan, scope = self._where(scan, table, alias, node.from_, node.where)
+        table = self.aim(node.table, node.with_, "UPDATE")
+        alias = node.alias or node.table.name
+        scan = self.target.rows(alias)
+        plan, scope = self._where(scan, alias, node.from_, node.where)
         exprs = self.queries.exprs(scope, "UPDATE")
-        own = self._scope(table, scan.columns, alias)
-        assignments = self._assignments(table, node.assignments, exprs, own)
+        assignments = self.assignments(node.assignments, exprs, self.target.scope(scan.columns, alias))
         plan = exprs.take_applies(plan)
         returning, names = self._returning(node.returning, scope)
         assigned = frozenset(position for position, _ in assignments)
+        if table.triggers:  # they may assign to any
+            assigned = frozenset(column.position for column in table.columns)
         generated = self.generated(table, scan.columns, assigned)
         written = assigned | {position for position, _ in generated}
         use_parents(self.st.catalog, table, written)
@@ -359,16 +398,17 @@ class DmlBinder:
             assignments=assignments,
             checks=self.checks(table, scan.columns),
             generated=generated,
+            views=self.target.checked(scan.columns),
             returning=returning,
             names=names,
         )
 
     def delete(self, node: ast.Delete) -> BoundDml:
         """DELETE."""
-        table = self._target(node.table, node.with_)
-        alias = node.alias or table.name
-        scan = msgspec.structs.replace(make_scan(self.st, table, alias), lock=2)
-        plan, scope = self._where(scan, table, alias, node.using, node.where)
+        table = self.aim(node.table, node.with_, "DELETE")
+        alias = node.alias or node.table.name
+        scan = self.target.rows(alias)
+        plan, scope = self._where(scan, alias, node.using, node.where)
         returning, names = self._returning(node.returning, scope)
         use_children(self.st.catalog, table)
         return BoundDml(
@@ -377,13 +417,12 @@ class DmlBinder:
 
     def _where(
         self,
-        scan: Scan,
-        table: TableDesc,
+        scan: Logical,
         alias: str,
         others: tuple[ast.FromItem, ...],
         where: ast.Expr | None,
     ) -> tuple[Logical, Scope]:
-        scope = self._scope(table, scan.columns, alias)
+        scope = self.target.scope(scan.columns, alias)
         plan: Logical = scan
         if others:
             more = Scope()
@@ -397,30 +436,29 @@ class DmlBinder:
             plan = Filter(plan.columns, plan, (condition,))
         return plan, scope
 
-    def _assignments(
-        self, table: TableDesc, nodes: tuple[ast.Assignment, ...], exprs: ExprBinder, own: Scope
+    def assignments(
+        self, nodes: tuple[ast.Assignment, ...], exprs: ExprBinder, own: Scope
     ) -> tuple[tuple[int, Bound], ...]:
         """By position; `own` has the target's columns alone."""
         made: dict[int, Bound] = {}
         partly: set[int] = set()
         for node in nodes:
-            for name, value in _pairs(node):
-                column = table.column(name)
-                if column is None or column.hidden:
-                    raise sql_error(
-                        "42703",
-                        f'column "{name}" of relation "{table.name}" does not exist',
-                        position=node.pos,
-                    )
-                if node.target is not None and (column.position not in made or column.position in partly):
+            _refuse_default(node.target, node.value)
+            for name, (value, place) in zip(node.columns, self._assigned(node, exprs), strict=True):
+                column = self.target.column(name, node.pos)
+                if (
+                    value is not None
+                    and node.target is not None
+                    and (column.position not in made or column.position in partly)
+                ):
                     partly.add(column.position)
                     old = made.get(column.position, own.lookup((name,))[0].col)
-                    made[column.position] = self._part(column, node.target, value, exprs, old)
+                    made[column.position] = self._part(column, node.target, value, place, exprs, old)
                     continue
                 if column.position in made:
                     raise sql_error("42601", f'multiple assignments to same column "{name}"')
-                if isinstance(value, ast.Default):
-                    made[column.position] = default_of(self.st, column)
+                if value is None:
+                    made[column.position] = self._default(column)
                 elif column.generated is not None:
                     raise sql_error(
                         "428C9",
@@ -434,24 +472,55 @@ class DmlBinder:
                         detail=_IDENTITY_ALWAYS.format(column.name),
                     )
                 else:
-                    made[column.position] = assign(self.st, exprs.bind(value), column, start_of(value))
-        return tuple(made.items())
+                    made[column.position] = assign(self.st, value, column, place)
+        return tuple(self._whole(made, partly).items())
+
+    def _assigned(self, node: ast.Assignment, exprs: ExprBinder) -> Iterator[tuple[Bound | None, int]]:
+        """The value for each of its columns, None for DEFAULT, and where it is written."""
+        given = node.value
+        if not (node.multiple and isinstance(given, ast.ScalarSubquery)):
+            for item in given.items if node.multiple and isinstance(given, ast.RowExpr) else (given,):
+                yield None if isinstance(item, ast.Default) else exprs.bind(item), start_of(item)
+            return
+        inner = Scope(exprs.scope)
+        plan, names = self.queries.bind_query(given.query, inner)
+        if len(names) != len(node.columns):
+            raise sql_error("42601", "number of columns does not match number of values", position=given.pos)
+        row = MakeArray(row_type((col.type, col.name) for col in plan.columns), plan.columns)
+        made, result = self.st.new_col(row.type, "row"), self.st.new_col(row.type, "scalar")
+        exprs.applies.append((result, Project((made,), plan, (row,)), "scalar", tuple(inner.outer.values())))
+        yield from ((field, given.pos) for _, field in all_fields(self.st, result))
 
     def _part(
-        self, column: ColumnDesc, target: ast.Expr, value: ast.Expr, exprs: ExprBinder, old: Bound
+        self, column: ColumnDesc, target: ast.Expr, value: Bound, place: int, exprs: ExprBinder, old: Bound
     ) -> Bound:
-        """The new value of a column of which an element or a slice is assigned, maybe after others."""
-        if isinstance(value, ast.Default):
-            message = "cannot set an array element to DEFAULT"
-            raise sql_error("0A000", message, position=target.pos)
+        """The new value of a column of which an element, a slice or a field is assigned, maybe after others."""
 
         def value_as(type_: SqlType) -> Bound:
-            part = ColumnDesc(column.position, column.name, type_.oid, type_.typmod)
-            return assign(self.st, exprs.bind(value), part, start_of(value))
+            return assign(
+                self.st, value, ColumnDesc(column.position, column.name, type_.oid, type_.typmod), place
+            )
 
-        return bind_assignment(exprs, target, column_type(column), old, value_as)
+        return with_part(exprs, target, old, value_as)
+
+    def _whole(self, values: dict[int, Bound], partly: set[int]) -> dict[int, Bound]:
+        """A domain judges a column when all its parts are assigned."""
+        for position in sorted(partly):
+            values[position] = assign(self.st, values[position], self.target.table.column_at(position))
+        return values
 
     # --- shared
+
+    def condition(self, node: ast.Expr, exprs: ExprBinder, what: str) -> Bound:
+        """One with its subqueries inside it."""
+        return inlined(self.st, exprs.applies, exprs.bind_condition(node, what))
+
+    def in_place(
+        self, exprs: ExprBinder, values: tuple[tuple[int, Bound], ...]
+    ) -> tuple[tuple[int, Bound], ...]:
+        """Values by position, with their subqueries inside them."""
+        made = all_inlined(self.st, exprs.applies, [value for _, value in values])
+        return tuple(zip([position for position, _ in values], made, strict=True))
 
     def _scope(self, table: TableDesc, columns: tuple[Col, ...], alias: str) -> Scope:
         scope = Scope()
@@ -503,11 +572,14 @@ class DmlBinder:
                     names.append(name)
                     bound.append(expr)
                 continue
+            if isinstance(target.expr, ast.FieldSelect) and target.expr.field == "*":
+                fields = all_fields(self.st, exprs.bind(target.expr.base))
+                names += [name for name, _ in fields]
+                bound += [field for _, field in fields]
+                continue
             bound.append(exprs.bind_known(target.expr))
             names.append(target.alias or output_name(target.expr))
-        if exprs.applies:
-            raise FeatureNotSupportedError("subqueries in RETURNING", position=targets[0].pos)
-        return tuple(bound), tuple(names)
+        return all_inlined(self.st, exprs.applies, bound), tuple(names)
 
 
 def _holds(column: ColumnDesc, expr: ast.Expr) -> bool:
@@ -557,20 +629,10 @@ def _takes_value(column: ColumnDesc, overriding: str | None) -> bool:
     return True
 
 
-def _pairs(node: ast.Assignment) -> list[tuple[str, ast.Expr]]:
-    if not node.multiple:
-        return [(node.columns[0], node.value)]
-    if not isinstance(node.value, ast.RowExpr):
-        if not isinstance(node.value, ast.ScalarSubquery):
-            raise FeatureNotSupportedError(
-                "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression",
-                position=node.value.pos,
-            )
-        raise FeatureNotSupportedError("multiple-column assignment from a subquery", position=node.pos)
-    if len(node.value.items) != len(node.columns):
-        message = "number of columns does not match number of values"
-        raise sql_error("42601", message, position=node.value.pos)
-    return list(zip(node.columns, node.value.items, strict=True))
+def _refuse_default(part: ast.Expr | None, value: ast.Expr) -> None:
+    if part is not None and isinstance(value, ast.Default):
+        what = "a subfield" if isinstance(part, ast.FieldSelect) else "an array element"
+        raise sql_error("0A000", f"cannot set {what} to DEFAULT", position=part.pos)
 
 
 __all__ = ["UNKNOWN", "BoundDml", "Conflict", "DmlBinder", "column_type", "default_of", "parse_expression"]

@@ -19,7 +19,6 @@ from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, SetCall, walk
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.overloads import Overload, choose_overload, concrete_types, visible_functions
-from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.casts import can_coerce, find_cast
 from txndb.sql.types.core import RECORD, SqlType, row_type, type_by_oid
@@ -221,7 +220,7 @@ def calls_volatile(exprs: Iterable[Bound]) -> bool:
     return any(call.volatility == "v" and isinstance(call.fn, RoutineCall) for call in calls)
 
 
-def gives_whole_result(catalog: Catalog, output: Sequence[OutputColumn] | None, result: SqlType) -> bool:
+def gives_whole_result(catalog: Catalog, output: Sequence[SqlType] | None, result: SqlType) -> bool:
     """Whether the last statement of an SQL function has its result in one column, and not a field in each; 42P13 if
     it has neither."""
 
@@ -236,13 +235,13 @@ def gives_whole_result(catalog: Catalog, output: Sequence[OutputColumn] | None, 
     if output is None:
         raise mismatch("Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.")
     wanted = [type_ for _, type_ in fields_of(catalog, result)] if result.kind == "record" else [result]
-    if len(output) == 1 and fits(output[0].type, result) and not (result.fields and len(wanted) == 1):
+    if len(output) == 1 and fits(output[0], result) and not (result.fields and len(wanted) == 1):
         return True
     if result != RECORD and len(output) != len(wanted):
         raise mismatch(
             f"Final statement returns too {'few' if len(output) < len(wanted) else 'many'} columns."
         )
     for at, (column, type_) in enumerate(zip(output, wanted, strict=False), 1):
-        if not fits(column.type, type_):
-            raise mismatch(f"Final statement returns {column.type} instead of {type_} at column {at}.")
+        if not fits(column, type_):
+            raise mismatch(f"Final statement returns {column} instead of {type_} at column {at}.")
     return False

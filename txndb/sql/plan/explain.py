@@ -143,7 +143,7 @@ def explain(plan: ph.Plan) -> list[str]:
                 lines.append(f"  Conflict Resolution: {'UPDATE' if root.conflict.update else 'NOTHING'}")
             _node(root.source, 1, lines)
         case ph.UpdatePlan():
-            lines.append(f"Update on {root.table.name}")
+            lines.append(f"{'Merge' if root.actions else 'Update'} on {root.table.name}")
             _node(root.input, 1, lines)
         case ph.DeletePlan():
             lines.append(f"Delete on {root.table.name}")

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from txndb.sql.plan.expr import Bound, Call, Col, transform
+from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, transform
 from txndb.sql.plan.logical import Logical, is_volatile_plan
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.core import RECORD
@@ -51,3 +51,8 @@ def inlined(st: Statement, applies: list[Any], expr: Bound, first: int = 0) -> B
         st.calls = True
     del applies[first:]
     return transform(expr, put_in) if made else expr
+
+
+def all_inlined(st: Statement, applies: list[Any], exprs: Sequence[Bound]) -> tuple[Bound, ...]:
+    """`inlined` for several that share their subqueries."""
+    return inlined(st, applies, MakeArray(RECORD, tuple(exprs))).children() if applies else tuple(exprs)

@@ -7,11 +7,16 @@ import msgspec
 from txndb.sql.parse import ast, parse
 
 
-def parse_expression(text: str) -> ast.Expr:
-    """The syntax of a stored expression (a default, a CHECK), without positions: it is in nobody's statement."""
+def parse_located(text: str) -> ast.Expr:
+    """The syntax of an expression, with the positions that it has behind `SELECT `."""
     (statement,) = parse(f"SELECT {text}")
     assert isinstance(statement, ast.Query) and isinstance(statement.body, ast.Select)
-    expr = statement.body.targets[0].expr
+    return statement.body.targets[0].expr
+
+
+def parse_expression(text: str) -> ast.Expr:
+    """The syntax of a stored expression (a default, a CHECK), without positions: it is in nobody's statement."""
+    expr = parse_located(text)
     stack: list[object] = [expr]
     while stack:
         node = stack.pop()

@@ -336,7 +336,17 @@ class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     generated: tuple[tuple[int, Bound], ...] = ()
     """What the generated columns hold, by position."""
     conflict: ConflictClause | None = None
+    views: tuple[tuple[str, Bound], ...] = ()
+    """The conditions of views WITH CHECK OPTION, over the stored row."""
     returning: tuple[Bound, ...] | None = None
+
+
+class MergeAction(msgspec.Struct, frozen=True):
+    """A WHEN of MERGE, over the whole input row. `event` "" does nothing; `values` are by position."""
+
+    event: str
+    conditions: tuple[Bound, ...] = ()
+    values: tuple[tuple[int, Bound], ...] = ()
 
 
 class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -346,6 +356,9 @@ class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     input: Physical
     layout: dict[int, int]
     assignments: tuple[tuple[int, Bound], ...]
+    actions: tuple[MergeAction, ...] = ()
+    """Of a MERGE, instead of assignments: the stored row is all NULL where none matches."""
+    views: tuple[tuple[str, Bound], ...] = ()
     checks: tuple[tuple[str, Bound], ...] = ()
     generated: tuple[tuple[int, Bound], ...] = ()
     returning: tuple[Bound, ...] | None = None
@@ -377,6 +390,14 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     locks: bool = False
     """Has FOR UPDATE: not read-only."""
     as_of: Any = None
+    calls: bool = False
+    """See `Statement.calls`; its data changes go row by row."""
+    may_write: bool = False
+    relations: tuple[int, ...] = ()
+    procedure: Any = None
+    """Of a CALL, whose root gives the arguments (`calls.RoutineCall`)."""
+    changes_read: int = 0
+    """How many of the first `changes` the statement itself reads."""
     wants_constants: bool = False
     """It may be better if lifted literals are constants: of an index's condition, or its expression."""
     changes: tuple[tuple[int, Any], ...] = ()

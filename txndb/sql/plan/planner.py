@@ -7,25 +7,31 @@ from functools import partial
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, InternalError, SqlError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.limits import TARGETS_MAX
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
-from txndb.sql.plan.bind_dml import BoundDml, DmlBinder
+from txndb.sql.parse.routinetree import CallProcedure
+from txndb.sql.plan.bind_dml import BoundDml, DmlBinder, no_rows
+from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.bind_from import bind_common, plan_change
+from txndb.sql.plan.bind_merge import bind_merge
 from txndb.sql.plan.bind_query import QueryBinder
+from txndb.sql.plan.calls import bind_routine
 from txndb.sql.plan.choose import choose, compact
-from txndb.sql.plan.expr import Bound, Col
+from txndb.sql.plan.expr import Bound, Call, Col, Const
 from txndb.sql.plan.logical import Logical, Scan
 from txndb.sql.plan.physical import (
     ClaimedRows,
     ConflictClause,
+    ConstantRows,
     DeletePlan,
     IndexScan,
     InsertPlan,
     OutputColumn,
     Physical,
     Plan,
+    ProjectRows,
     Root,
     UpdatePlan,
 )
@@ -48,21 +54,28 @@ def rewrite(plan: Logical, trace: Trace | None = None) -> Logical:
 
 def plan_statement(st: Statement, node: ast.Statement) -> Plan:
     """Plan a query or a data change. Parameters nothing gave a type are text."""
+    if st.variables is not None:
+        node = st.variables.prepared(st, node)
     body = node.body if isinstance(node, ast.Query) else None
     _refuse_nested_as_of(node, body if isinstance(body, ast.Select) else None)
     st.plan_change = partial(_plan_change, st)
     plan = _plan_query(st, node) if isinstance(node, ast.Query) else _plan_change(st, node)
+    read = len(st.changes)
     _check_unnamed(st)
     if st.changes:
         changes = tuple((change.number, change.plan.root) for change in st.changes)
-        plan = msgspec.structs.replace(plan, changes=changes, locks=True)
+        plan = msgspec.structs.replace(plan, changes=changes, locks=True, changes_read=read)
     if st.all_typed and None in st.param_types:
         number = st.param_types.index(None) + 1
         raise sql_error("42P18", f"could not determine data type of parameter ${number}")
     types = tuple(t if t is not None else TEXT for t in st.param_types)
     roots = (plan.root, *(change for _, change in plan.changes))
+    targets = [root.table.id for root in roots if not isinstance(root, Physical)]
     return msgspec.structs.replace(
         plan,
+        calls=st.calls or len(set(targets)) < len(targets),  # two changes may meet in a row
+        may_write=st.may_write,
+        relations=tuple(st.relations),
         param_types=types,
         outer_count=st.outer_count,
         wants_constants=any(map(_wants_constants, roots)),
@@ -88,7 +101,19 @@ def _plan_change(st: Statement, node: ast.Statement) -> Plan:
             return _plan_dml(st, DmlBinder(st).update(node))
         case ast.Delete():
             return _plan_dml(st, DmlBinder(st).delete(node))
+        case ast.Merge():
+            return _plan_dml(st, bind_merge(DmlBinder(st), node))
+        case CallProcedure():
+            return _plan_call(st, node)
     raise FeatureNotSupportedError(f"{type(node).__name__} cannot be planned", position=node.pos)
+
+
+def _plan_call(st: Statement, node: CallProcedure) -> Plan:
+    call = bind_routine(ExprBinder(st, Scope(), no_rows, clause="CALL arguments"), node.call, procedure=True)
+    assert isinstance(call, Call)
+    root = ConstantRows(layout={}, width=len(call.args), exprs=(call.args,))
+    output = tuple(OutputColumn(*field) for field in call.type.fields)
+    return Plan(root=root, output=output or None, kind="CALL", procedure=call.fn)
 
 
 def _check_unnamed(st: Statement) -> None:
@@ -171,17 +196,19 @@ def _plan_dml(st: Statement, bound: BoundDml) -> Plan:
             checks=bound.checks,
             generated=bound.generated,
             conflict=_conflict(bound, layout),
+            views=bound.views,
             returning=bound.returning,
         )
     else:
-        for col, position in layout.items():
-            if physical.layout.get(col) != position:
-                raise InternalError("the target of a data change is not the leftmost input")
-        if bound.kind == "UPDATE":
+        if any(physical.layout.get(col) != position for col, position in layout.items()) or bound.actions:
+            physical = _target_first(physical, columns, layout, bound.table.next_position)
+        if bound.kind != "DELETE":
             root = UpdatePlan(
                 table=bound.table,
                 input=physical,
                 layout=layout,
+                actions=bound.actions,
+                views=bound.views,
                 assignments=tuple((p, fold(e)) for p, e in bound.assignments),
                 checks=bound.checks,
                 generated=bound.generated,
@@ -193,6 +220,15 @@ def _plan_dml(st: Statement, bound: BoundDml) -> Plan:
     if bound.returning is not None:
         output = output_columns(st, list(bound.names), bound.returning)
     return Plan(root=root, output=output, slots=tuple(range(len(output or ()))), kind=bound.kind, locks=True)
+
+
+def _target_first(below: Physical, columns: tuple[Col, ...], layout: dict[int, int], width: int) -> Physical:
+    """Rows that begin with the target's, as it is stored."""
+    stored = {layout[col.id]: col for col in columns if col.id in layout}
+    exprs = [stored.get(position, Const(TEXT, None)) for position in range(width)]
+    exprs += [col for col in columns if col.id not in layout]
+    slots = {col.id: slot for slot, col in enumerate(exprs) if isinstance(col, Col)}
+    return ProjectRows(layout=slots, width=len(exprs), rows=below.rows, input=below, exprs=tuple(exprs))
 
 
 def _rewrite_target(bound: BoundDml) -> Logical:

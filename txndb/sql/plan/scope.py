@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -144,6 +144,8 @@ class Statement:
     def define(self, tables: tuple[ast.CommonTable, ...], scope: Scope) -> None:
         """The common tables of the WITH of a query with this scope."""
         for i, table in enumerate(tables):
+            if isinstance(cast(ast.Statement, table.query), ast.Merge):
+                raise FeatureNotSupportedError("MERGE not supported in WITH query", position=table.pos)
             if any(table.name == earlier.name for earlier in tables[:i]):
                 raise sql_error(
                     "42712", f'WITH query name "{table.name}" specified more than once', position=table.pos
@@ -196,7 +198,7 @@ class Statement:
                 "42501", f'permission denied: "{found.name}" is a system catalog', position=name.pos
             )
         if isinstance(found, ViewDesc):
-            raise FeatureNotSupportedError("data changes through views are not supported", position=name.pos)
+            raise sql_error("42809", f'"{found.name}" is not a table', position=name.pos)
         if isinstance(found, SequenceDesc):
             raise sql_error("42809", f'cannot change sequence "{found.name}"')
         if found.query:

@@ -20,6 +20,7 @@ from txndb.sql.exec.context import ExecContext, NeedNumbers, refilled
 from txndb.sql.exec.sequences import NeedCounter, NeedSetval, SequenceState, read_counter, set_sequence
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.held import AdvisoryLocks, NeedLock
+from txndb.sql.session.api import Notice
 from txndb.sql.session.block import Block
 from txndb.sql.session.notifications import Inbox
 from txndb.sql.session.services import SqlServices
@@ -54,6 +55,7 @@ class SessionContext:
         )
         self.parameters: dict[str, str] = {}
         """What clients are told about, by display name."""
+        self.notices: list[Notice] = []
         self.waits = Waits(settings)
         self.reads_only = False
         """Whether a transaction that says nothing of it may not write."""
@@ -95,6 +97,8 @@ class SessionContext:
         """What a statement's operators run with in `block`."""
         env = self.env
         self.info.running = block
+        if env.routines is not None and env.routines.nesting.places:
+            return self._of_function(block, catalog, params)
         if self.locks.answers:
             self.locks.begin_statement()
         noting, lease = self._noting, block.lease
@@ -117,10 +121,22 @@ class SessionContext:
             env.txn_time_us = block.time_us
         else:
             env.txn_time_us = now
-        return ExecContext(
-            StatementView(block.txn) if block.reads_committed and block.txn is not None else block.view,
+        return self._new(block, noting, params)
+
+    def _of_function(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
+        """A statement inside another has that one's time, and tells it what it writes."""
+        if block.txn is not None:
+            self.env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
+        x = self._new(block, self.look_into(catalog, block), params)
+        x.work.watchers = self.env.routines.watchers
+        return x
+
+    def _new(self, block: Block, noting: Catalog, params: Sequence[Any]) -> ExecContext:
+        view = StatementView(block.txn) if block.reads_committed and block.txn is not None else block.view
+        x = ExecContext(
+            view,
             params,
-            env,
+            self.env,
             noting,
             block.txn,
             self._refill,
@@ -128,6 +144,8 @@ class SessionContext:
             self.services.budget,
             block.deferred,
         )
+        x.work.block = block
+        return x
 
     async def _refill(self, need: NeedNumbers, count: int) -> None:
         """Give a sequence function what it lacked."""

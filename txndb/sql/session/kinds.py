@@ -6,7 +6,7 @@ from typing import Final
 
 from txndb.sql.parse import ast
 
-PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete)
+PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Queries and data changes. All others are utility statements."""
 
 _NEED_NO_TRANSACTION: Final = (

@@ -9,6 +9,7 @@ from txndb.sql.catalog.uses import named
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.session.block import reading
 from txndb.sql.session.context import SessionContext
+from txndb.sql.session.routines.runtime import Routines
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import Settings
@@ -39,6 +40,7 @@ async def open_session(
         user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
     )
     session = Session(SessionContext(services, info, settings), UtilityStatements())
+    session.env.routines = Routines(session)
     if found.id not in services.swept:
         services.swept.add(found.id)
         try:

@@ -91,7 +91,8 @@ class QueryRunner:
             if alone and found.kind == "SELECT" and not self._context.reads_only:
                 # FOR UPDATE was not visible in the text's cached kind
                 return await self._transactions.autocommit(lambda own: self.run(own, source, params))
-            block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
+            if found.locks:  # a volatile function fails only if it does write
+                block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
         columns = promised_columns(found, source)
         if not found.read_only and (self._queries.cursors or self._queries.portals):
             await self.settle(block)
@@ -186,9 +187,10 @@ class QueryRunner:
         source = portal.prepared.source
         portal.block = block
         catalog, found = await self._planner.planned(source, block)
-        if not found.read_only and block is self._transactions.current:
+        if found.locks and block is self._transactions.current:
             block.write_txn("SELECT FOR UPDATE")
-        if found.plan.as_of is not None:
+        if found.plan.as_of is not None or found.plan.may_write:
+            portal.done = True  # or `settle` would begin it
             portal.hold(await self.run(block, source, portal.params))
         else:
             self._begin(portal, block, catalog, found)
@@ -208,12 +210,17 @@ class QueryRunner:
             raise sql_error(
                 "0A000", "AS OF SYSTEM TIME is not supported in a cursor", position=found.plan.as_of.pos
             )
-        if not found.read_only:
+        if found.locks:
             block.write_txn("DECLARE CURSOR … FOR UPDATE")
+        if found.plan.may_write:
+            await self.settle(block)
         x = self._context.exec_context(block, catalog, found.parameters(self._values(found, inner, params)))
-        return Cursor(
+        made = Cursor(
             block, found.stream(x), columns_of(found) or (), scroll=bool(node.scroll), hold=node.hold
         )
+        if found.plan.may_write:  # no query that writes is ever half read
+            await made.settle()
+        return made
 
     async def settle(self, block: Block) -> None:
         """Before `block` writes: portals and cursors go on to show it as it was. Queries that were bound in it and not
@@ -233,6 +240,7 @@ def query_of_cursor(node: ast.DeclareCursor, source: Source) -> Source:
     inner = Source(f"CURSOR {source.text}", node=node.query, offset=source.offset)
     inner.param_types = source.param_types
     inner.kinds = source.kinds
+    inner.variables = source.variables
     inner.client_params = source.client_params
     inner.absent_params = source.absent_params
     return inner

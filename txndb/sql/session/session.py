@@ -23,6 +23,7 @@ from typing import Final, Protocol
 
 from txndb.errors import InFailedTransactionError, TxndbError, sql_error
 from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import CallProcedure
 from txndb.sql.session.api import ColumnInfo, Notice, Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.context import SessionContext
@@ -86,7 +87,7 @@ class Session:
         """The parameters that clients are told about, by display name."""
         self.inbox = context.inbox
         """What it listens to, and what has come."""
-        self.notices: list[Notice] = []
+        self.notices = context.notices
         """For the client, who takes them out."""
         self.temporary = TemporaryTables(context.info, self.run_text)
         context.info.cursors = self.queries.rows
@@ -113,12 +114,12 @@ class Session:
     def process_id(self, number: int) -> None:
         self.context.info.backend_pid = number
 
-    def notice(self, severity: str, sqlstate: str, message: str, hint: str = "") -> None:
+    def notice(self, severity: str, sqlstate: str, message: str, hint: str = "", detail: str = "") -> None:
         """Tell the client something beside the result, if it wants to hear of that kind."""
         wanted = self.context.settings.get("client_min_messages")
         if severity != "INFO" and MESSAGE_LEVELS[severity.lower()] < MESSAGE_LEVELS[wanted]:
             return
-        self.notices.append(Notice(severity, sqlstate, message, "", hint))
+        self.notices.append(Notice(severity, sqlstate, message, detail, hint))
 
     def idle_bound(self) -> Bound | None:
         """How long the caller may leave the session without a statement, and what ends it."""
@@ -313,7 +314,7 @@ class Session:
         block = self.transactions.current
         if block is not None and block.failed:
             self._refuse_failed(source)
-        if isinstance(node, PLANNED):
+        if isinstance(node, (*PLANNED, CallProcedure)):
             await self.runner.describe(made, source)
         elif isinstance(node, ast.DeclareCursor):
             await self.runner.describe(made, query_of_cursor(node, source))
@@ -410,7 +411,7 @@ class Session:
         try:
             block = self.transactions.current
             if block is None:  # a Sync follows: what locks nothing needs no transaction
-                if query.locking:
+                if query.locking or self.services.plans.get(portal.prepared.source.text) is False:
                     block = self.transactions.open_implicit()
                 else:
                     block, portal.own_block = self.transactions.new_block(read_only=True), True

@@ -174,6 +174,7 @@ _LIST: Final = (
     Parameter("backslash_quote", "safe_encoding"),
     Parameter("bytea_output", "hex", _only("hex")),
     Parameter("check_function_bodies", "on", _bool),
+    Parameter("session_replication_role", "origin", _only("origin", "replica", "local")),
     Parameter("client_encoding", "UTF8", _encoding, True),
     Parameter("client_min_messages", "notice", _level),
     Parameter("DateStyle", "ISO, MDY", _date_style, True),

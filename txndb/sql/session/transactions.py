@@ -91,9 +91,9 @@ class Transactions:
         block.limit_waits(self.context.waits.lock_us)
         return block
 
-    def open_implicit(self) -> Block:
+    def open_implicit(self, age: Age | None = None) -> Block:
         """The transaction that a batch or a string of statements shares."""
-        block = self.current = self.new_block(read_only=self.context.reads_only)
+        block = self.current = self.new_block(read_only=self.context.reads_only, age=age)
         block.start_settings = dict(self.context.settings.values)
         return block
 
@@ -117,12 +117,19 @@ class Transactions:
         if block is None:
             raise InternalError("no transaction to end")
         self.queries.end()
-        if self.context.settings.replaced:
-            self.context.settings.end_local()
-            self.context.take_settings()
+        if not (keep_settings and block.deferred.waiting):  # deferred triggers still go by them
+            self._end_local()
         if not keep_settings:
             self._restore_settings(block)
         return block
+
+    def put_aside(self) -> None:
+        """A statement's own transaction was the current one while its functions ran: their cursors end."""
+        self.current = None
+        if self.queries.cursors:
+            self.queries.cursors = {
+                name: cursor for name, cursor in self.queries.cursors.items() if cursor.kept
+            }
 
     async def commit(self, block: Block) -> None:
         """Commit one that is not current, or never was."""
@@ -137,12 +144,22 @@ class Transactions:
             raise
         finally:
             self._committing = None
+            self._end_local()
+
+    def _end_local(self) -> None:
+        if self.context.settings.replaced:
+            self.context.settings.end_local()
+            self.context.take_settings()
 
     async def _last(self, block: Block) -> None:
         """What a transaction does before it commits: temporary tables, and constraints deferred to the end."""
+        await self._settle(block)
         if self.before_commit is not None:
             await self.before_commit(block)
-        if block.deferred.waiting:
+            await self._settle(block)
+
+    async def _settle(self, block: Block) -> None:
+        while block.deferred.waiting:  # a trigger may leave more
             await settle_deferred(self.context.exec_context(block, await block.current_catalog(), ()))
 
     async def commit_implicit(self) -> None:
@@ -203,6 +220,7 @@ class Transactions:
             self.current.limit_waits(self.context.waits.lock_us)
 
     def _restore_settings(self, block: Block) -> None:
+        self._end_local()
         if self.context.settings.values != block.start_settings:
             self.context.settings.values = dict(block.start_settings)
             self.context.take_settings()
@@ -219,6 +237,7 @@ class Transactions:
         """
         age: Age | None = None
         patience = Patience(lock_wait_us)
+        told = len(self.context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self.new_block(age=age)
             block.must_be_newest = attempt > 0
@@ -228,6 +247,7 @@ class Transactions:
                 return await self.once(block, work)
             except RetryError as error:
                 patience.must_last(error)
+                del self.context.notices[told:]
                 if self.context.locks.answers:
                     await self.context.locks.take_back()
                 clear_frames(
@@ -251,8 +271,10 @@ class Transactions:
             try:
                 found = await block.true_error(error)
             finally:
+                self._restore_settings(block)
                 await block.rollback()
             raise found from None
         except BaseException:
+            self._restore_settings(block)
             await block.rollback()
             raise

@@ -111,7 +111,7 @@ class Apply(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         memo: dict[Any, Any] = {}
         if self.first is not None:
-            value = memo[_memo_key((), self.forms)] = await self._run(x, ())
+            value = memo[_memo_key((), self.forms)] = await self.run_once(x, ())
             params = list(x.params)
             params[self.first] = value
             x = x.with_params(params)
@@ -151,7 +151,7 @@ class Apply(Operator):
                 value = memo[token]
             else:
                 try:
-                    value = memo[token] = await self._run(x, key)
+                    value = memo[token] = await self.run_once(x, key)
                 except SqlError as error:
                     if not (self.may_fail and _comes_of_data(error)):
                         raise
@@ -165,7 +165,8 @@ class Apply(Operator):
                 out.append((*row, *([None] * self.width)))
         return out
 
-    async def _run(self, x: ExecContext, key: Row) -> Any:
+    async def run_once(self, x: ExecContext, key: Row) -> Any:
+        """The subplan's value for these outer values."""
         inner = x
         if key:
             params = list(x.params)

@@ -229,3 +229,19 @@ class Shared(Operator):
         rows = await self.collect(x)
         for at in range(0, len(rows), PAUSE_ROWS):
             yield rows[at : at + PAUSE_ROWS]
+
+
+class Singly(Operator):
+    """The rows of its inputs, each a batch: a function with effects is called for no row that nobody asks for, and sees
+    what became of the rows before."""
+
+    __slots__ = ("inputs",)
+
+    def __init__(self, *inputs: Operator) -> None:
+        self.inputs = inputs
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        for operator in self.inputs:
+            async for batch in operator.batches(x):
+                for row in batch:
+                    yield [row]

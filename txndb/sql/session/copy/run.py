@@ -133,8 +133,9 @@ class CopyFrom:
         self.insert = found.operator
         self.stored = _stored_rows(found)
         table = found.operator.codec.table
-        self.refers_to_itself = table.id in table.referenced_by
-        """Then a row may refer to a later one, and all are checked at the end."""
+        self.found = found
+        self.settles_last = table.id in table.referenced_by or found.calls
+        """A row may refer to a later one, and AFTER triggers see them all."""
         self.count = 0
         self.fresh: FreshTable | None = None
         assert block.catalog is not None
@@ -164,10 +165,11 @@ class CopyFrom:
                 try:
                     self.reader.feed(chunk[start : start + PIECE_BYTES_MAX], batch, last=last)
                 except TxndbError:
-                    await self._check()
+                    if not self.found.calls:  # a trigger may mend what is wrong
+                        await self._check()
                     raise
                 while len(batch.rows) >= BATCH_ROWS or (last and batch.rows):
-                    await self._flush()
+                    await self.found.enter(self.x, self._flush)
                     await asyncio.sleep(0)
         except TxndbError as error:
             raise await self._fail(error) from None
@@ -184,18 +186,18 @@ class CopyFrom:
     async def _flush(self) -> None:
         batch = self.batch
         given = batch.rows[:BATCH_ROWS]
-        if not self.count and len(given) == BATCH_ROWS:
+        if not self.count and len(given) == BATCH_ROWS and not self.found.calls:
             self.fresh = await fresh_table(self.block, self.insert)
         try:
-            await (self.fresh or self.insert).insert(await self.x.call(self.stored, given), self.x)
+            done = await (self.fresh or self.insert).insert(await self.x.call(self.stored, given), self.x)
         except SqlError as error:
             if error.row is not None:
                 unique = error.code == "23505"
                 error.context = batch.place(error.row) if unique else batch.place_with_text(error.row)
             raise
-        self.count += len(given)
+        self.count += len(given) if done is None else done.count
         batch.clear(len(given))
-        if self.x.changed is not None and not self.refers_to_itself:
+        if self.x.changed is not None and not self.settles_last:
             await settle(self.x)
 
     async def finish(self) -> str:
@@ -208,6 +210,8 @@ class CopyFrom:
         try:
             if self.fresh is not None:
                 await self.fresh.writer.finish()
+            if self.found.calls and not self.count:  # the statement's triggers fire for no row too
+                await self.found.enter(self.x, self._flush)
             await settle(self.x)
         except TxndbError as error:
             raise await self._fail(error) from None

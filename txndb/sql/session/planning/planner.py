@@ -109,6 +109,8 @@ class Planner:
         )
 
     def _kept(self, catalog: Catalog, source: Source, block: Block) -> Executable | None:
+        if source.variables is not None:
+            return None
         plans = block.plans if catalog.private else self._services.plans
         found: Executable | None = plans.get(self._key(catalog, source))
         return found
@@ -159,13 +161,16 @@ class Planner:
 
     def keep(self, catalog: Catalog, source: Source, block: Block, found: Executable) -> None:
         """Put a plan into the cache."""
+        if source.variables is not None:
+            return
         if catalog.private:
             block.plans[self._key(catalog, source)] = found
         else:
             length = len(source.text)
             weight = length if length > PLAN_TEXT_LIGHT else 0
             self._services.plans.put(self._key(catalog, source), found, weight)
-            self._services.plans.put(source.text, found.read_only)
+            if found.plan.procedure is None:
+                self._services.plans.put(source.text, found.read_only)
 
     def _plan(self, catalog: Catalog, source: Source, block: Block) -> tuple[Plan, frozenset[Use]]:
         """The plan, and what was looked up for it."""
@@ -177,6 +182,7 @@ class Planner:
         )
         statement.absent_params = source.absent_params
         statement.all_typed = source.client_params
+        statement.variables = source.variables
         try:
             plan = plan_statement(statement, self.node(source))
             alone = {column for scan in scans_of_one(plan.root) for column in scan.layout}

@@ -36,6 +36,7 @@ class Source:
         "sql",
         "text",
         "told",
+        "variables",
     )
 
     def __init__(
@@ -58,6 +59,8 @@ class Source:
         """Whether parameters come from a client, so that each must get a type."""
         self.kinds: tuple[Any, ...] = ()
         self.param_types: tuple[SqlType | None, ...] = ()
+        self.variables: Any = None
+        """Of a function's statement (`plan.variables`), whose plan is kept by the function alone."""
         self.sql = ""
         """What the client sent, if literals were lifted from it."""
         self.told: tuple[ColumnInfo, ...] | None = None

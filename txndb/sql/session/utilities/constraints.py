@@ -37,6 +37,7 @@ async def set_constraints(
             deferred.of_all = node.deferred
             deferred.said.clear()
         if not node.deferred and deferred.waiting:
+            await session.runner.settle(block)  # triggers may write
             x = session.context.exec_context(block, catalog, ())
             await settle_deferred(x, found if node.names else None)
     return Result("SET CONSTRAINTS")
@@ -66,5 +67,8 @@ def _constraints(table: TableDesc) -> Iterator[tuple[str, int, str]]:
             yield index.name, index.id, index.deferral
     for key in table.foreign_keys:
         yield key.name, key.id, key.deferral
+    for trigger in table.triggers:
+        if trigger.constraint:
+            yield trigger.name, trigger.id, trigger.deferral
     for check in table.checks:
         yield check.name, 0, ""

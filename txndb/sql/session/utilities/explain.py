@@ -10,6 +10,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.plan.explain import explain
 from txndb.sql.session.api import Result, text_columns
 from txndb.sql.session.block import Block, reading
+from txndb.sql.session.kinds import PLANNED
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.utilities.options import must_know_options
@@ -22,7 +23,7 @@ async def explain_statement(
 ) -> Result:
     """EXPLAIN."""
     inner = node.statement
-    if not isinstance(inner, ast.Query | ast.Insert | ast.Update | ast.Delete):
+    if not isinstance(inner, PLANNED):
         raise FeatureNotSupportedError("EXPLAIN of this statement is not supported", position=inner.pos)
     must_know_options("EXPLAIN", node.options, _EXPLAIN_OPTIONS)
     options = {o.name: (o.value or "on").lower() for o in node.options}

@@ -24,6 +24,8 @@ async def grant(session: Session, node: ast.Grant, _s: Source, _p: Any, block: B
                     raise sql_error("42P01", f'relation "{name}" does not exist')
             elif node.kind == "SCHEMA" and catalog.schema(name.name, info.database_id) is None:
                 raise sql_error("3F000", f'schema "{name}" does not exist')
+            elif node.kind == "FUNCTION" and not catalog.overloads(info.database_id, name.name):
+                raise sql_error("42883", f'function "{name}" does not exist')
             elif node.kind == "DATABASE" and catalog.database(name.name) is None:
                 raise sql_error("3D000", f'database "{name}" does not exist')
         for role in node.roles:

@@ -7,6 +7,7 @@ from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, words_of
 from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block
 from txndb.sql.session.copy.run import start_copy
@@ -14,6 +15,7 @@ from txndb.sql.session.kinds import runs_alone
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import display_name
+from txndb.sql.session.utilities.calls import run_routine
 from txndb.sql.session.utilities.constraints import set_constraints
 from txndb.sql.session.utilities.control import (
     begin,
@@ -133,6 +135,8 @@ _HANDLERS: dict[type, Handler] = {
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
     ast.Grant: grant,
+    CallProcedure: run_routine,
+    Do: run_routine,
     ast.LockTables: lock_tables,
     ast.Listen: listen,
     ast.Notify: notify,

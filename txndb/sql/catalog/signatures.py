@@ -1,0 +1,51 @@
+"""How functions and their types are spelled: in messages, and in the system catalogue."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from txndb.sql.catalog.descriptors import (
+    ArgumentDesc,
+    ColumnDesc,
+    FunctionDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.types.core import USER_TYPES, format_type, type_owner
+
+
+def qualified(
+    catalog: Catalog, found: FunctionDesc | TypeDesc | TableDesc | ViewDesc, path: Sequence[str] = ("public",)
+) -> str:
+    """An object's name, with its schema unless that is on the path."""
+    schema = catalog.by_id(found.schema_id)
+    name = quote_identifier(found.name)
+    return name if schema is None or schema.name in path else f"{quote_identifier(schema.name)}.{name}"
+
+
+def argument_oid(catalog: Catalog, argument: ArgumentDesc | ColumnDesc) -> int:
+    """The type as it was declared: a domain, or an array of one, where the values are of the type below."""
+    domain = catalog.by_id(argument.domain_id) if argument.domain_id else None
+    return (
+        domain.oid + (domain.base_oid != argument.type_oid)
+        if isinstance(domain, TypeDesc)
+        else argument.type_oid
+    )
+
+
+def argument_type(catalog: Catalog, argument: ArgumentDesc, path: Sequence[str] = ("public",)) -> str:
+    """The name of that."""
+    oid = argument_oid(catalog, argument)
+    owner = catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
+    if isinstance(owner, TypeDesc | TableDesc | ViewDesc):
+        return qualified(catalog, owner, path) + "[]" * (oid % 2)
+    return format_type(oid)
+
+
+def signature_of(catalog: Catalog, function: FunctionDesc, path: Sequence[str] = ("public",)) -> str:
+    """`name(type,type)`."""
+    inputs = ",".join(argument_type(catalog, argument, path) for argument in function.inputs)
+    return f"{qualified(catalog, function, path)}({inputs})"

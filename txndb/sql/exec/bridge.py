@@ -1,0 +1,88 @@
+"""Waiting in the midst of a compiled expression.
+
+Expressions are plain Python functions, and a user's function that they call may read, write and wait for locks. So a
+statement with such calls runs on a greenlet (`bridged`), on which plain code can `wait` for a coroutine: what that
+yields to the event loop is handed to the statement's task, and what the task is resumed with, a cancel too, is handed
+back. Nothing is evaluated twice, no thread or task is added, and other statements pay nothing.
+
+    task ── _relay ──┬─ greenlet: wait(statement) → expression → function → wait(its statement) → …
+                     └─ greenlet: … goes on here, on an empty stack (`on_new_stack`)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial
+from types import coroutine
+from typing import Any, TypeVar, cast
+
+from greenlet import getcurrent, greenlet
+
+T = TypeVar("T")
+
+
+class _Strand(greenlet):
+    """Switches to its parent with what the task is to yield, or with a `partial` to be run on another one."""
+
+
+def is_bridged() -> bool:
+    """Whether the running code may `wait`."""
+    return type(getcurrent()) is _Strand
+
+
+def _hand_over(value: Any) -> Any:
+    parent = getcurrent().parent
+    assert parent is not None
+    return parent.switch(value)
+
+
+def wait(work: Coroutine[Any, Any, T]) -> T:
+    """What the coroutine gives; the node's other work goes on meanwhile."""
+    try:
+        yielded = work.send(None)
+        while True:
+            try:
+                _hand_over(yielded)
+            except BaseException as error:  # noqa: BLE001 - a cancel too goes to where it waits
+                yielded = work.throw(error)
+            else:
+                yielded = work.send(None)
+    except StopIteration as end:
+        return cast(T, end.value)
+
+
+def on_new_stack(work: partial[T]) -> T:
+    """Python's limit on recursion counts from the task's depth again."""
+    return cast(T, _hand_over(work))
+
+
+@coroutine
+def _relay(work: partial[T]) -> Generator[Any, None, T]:
+    strands = [_Strand(work)]
+    resume: Callable[[], Any] = strands[0].switch
+    while True:
+        try:
+            strands[-1].parent = getcurrent()  # the event loop may be run from another one each time
+            value = resume()
+            if strands[-1].dead:
+                strands.pop()
+                if not strands:
+                    return cast(T, value)
+                resume = partial(strands[-1].switch, value)
+                continue
+            if isinstance(value, partial):
+                strands.append(_Strand(value))
+            else:
+                yield value
+            resume = strands[-1].switch
+        except BaseException as error:
+            if strands[-1].dead:
+                strands.pop()
+            if not strands:
+                raise
+            resume = partial(strands[-1].throw, type(error), error, error.__traceback__)
+
+
+async def bridged(work: Coroutine[Any, Any, T]) -> T:
+    """Await a coroutine below which plain code may `wait`."""
+    return await (work if is_bridged() else _relay(partial(wait, work)))

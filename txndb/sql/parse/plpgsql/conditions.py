@@ -1,0 +1,31 @@
+"""The names of SQLSTATEs, for RAISE and EXCEPTION."""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from pathlib import Path
+
+from txndb.errors import sql_error
+
+
+@cache
+def _codes() -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for line in Path(__file__).with_suffix(".tables").read_text("utf-8").splitlines()[1:]:
+        code, name = line.split()
+        found.setdefault(name, []).append(code)
+    return found
+
+
+def is_sqlstate(text: str) -> bool:
+    """Whether it has the form of one."""
+    return re.fullmatch("[0-9A-Z]{5}", text) is not None
+
+
+def codes_of(condition: str) -> list[str]:
+    """The SQLSTATEs of that name, or the one that it is; 42704."""
+    found = [condition] if is_sqlstate(condition) else _codes().get(condition)
+    if found is None:
+        raise sql_error("42704", f'unrecognized exception condition "{condition}"')
+    return found

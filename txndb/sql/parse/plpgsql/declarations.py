@@ -1,0 +1,144 @@
+"""DECLARE of PL/pgSQL, and the statements of its cursors."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.sql.parse import ast
+from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.parse.plpgsql.reader import Reader, first_target
+from txndb.sql.parse.routinetree import TypeOfColumn
+
+_REFCURSOR: Final = ast.TypeName(("refcursor",))
+
+
+def read_declarations(r: Reader, label: str) -> tuple[int, ...]:
+    """Up to BEGIN; the slots of the variables."""
+    slots: list[int] = []
+    names: set[str] = set()
+    while r.word() != "begin":
+        if r.take("declare"):
+            continue
+        name = r.name()
+        if name in names:
+            raise r.error(f'duplicate declaration of "{name}"', ahead=-1)
+        names.add(name)
+        if r.take("alias"):
+            r.expect("for")
+            other = r.dotted()
+            if other not in r.slots:
+                raise r.error(f'variable "{".".join(other)}" does not exist', "42704", -1)
+            r.slots[name,] = r.slots[label, name] = r.slots[other]
+        else:
+            read = _bound_cursor if r.word() in ("no", "scroll", "cursor") else _variable
+            slots.append(r.declare(read(r, name), label))
+        r.expect(";")
+    return tuple(slots)
+
+
+def _variable(r: Reader, name: str) -> pl.Variable:
+    constant = bool(r.take("constant"))
+    made = _typed(r, name)
+    if r.take("collate"):
+        r.dotted()
+    if not_null := bool(r.take("not")):
+        r.expect("null")
+    default = r.expression(";") if r.take(":=", "=", "default") else None
+    if not_null and default is None:
+        raise r.error(
+            f'variable "{name}" must have a default value, since it\'s declared NOT NULL', "22004", -2
+        )
+    return replace(made, constant=constant, not_null=not_null, default=default)
+
+
+def _typed(r: Reader, name: str) -> pl.Variable:
+    first, position = r.at, r.token().start + 1
+    parts = r.dotted()
+    if r.take("%"):
+        if r.take("rowtype"):
+            return pl.Variable(name, TypeOfColumn((*parts, ""), pos=position))
+        r.expect("type")
+        like, parts = r.find(parts) or (None, parts)
+        return pl.Variable(name, TypeOfColumn(parts, pos=position), like)
+    r.skip_to(";", ":=", "=", "default", "not", "collate", ",", ")")
+    cast = first_target(r.parsed(first, "SELECT NULL::", r.text_from(first) + " AS x"))
+    if not isinstance(cast, ast.Cast):
+        raise r.error(ahead=first - r.at)
+    return pl.Variable(name, replace(cast.type, pos=position))
+
+
+def _scroll(r: Reader) -> bool:
+    refused = r.take("no")
+    r.take("scroll")
+    return not refused
+
+
+def _bound_cursor(r: Reader, name: str) -> pl.Variable:
+    scroll = _scroll(r)
+    r.expect("cursor")
+    parameters: tuple[int, ...] = ()
+    with r.scope():
+        if r.take("("):
+            parameters = r.listed(lambda: r.declare(_typed(r, r.name()), name))
+            r.expect(")")
+        if not r.take("for", "is"):
+            raise r.error()
+        return pl.Variable(name, _REFCURSOR, query=r.statement(";"), parameters=parameters, scroll=scroll)
+
+
+def read_query(r: Reader, end: str) -> pl.Sql | pl.Dynamic:
+    """A query, or EXECUTE of one."""
+    if not r.take("execute"):
+        return r.statement(end)
+    text = r.expression(end, "using")
+    return pl.Dynamic(text, r.listed(lambda: r.expression(end, ",")) if r.take("using") else ())
+
+
+def read_open(r: Reader) -> pl.Open:
+    """After OPEN, or the IN of a loop over a bound cursor."""
+    slot, _ = r.variable(assigned=False)
+    cursor = r.variables[slot]
+    if cursor.query is None:
+        scroll = _scroll(r)
+        r.expect("for")
+        return pl.Open(slot, read_query(r, ";"), scroll)
+    if bool(cursor.parameters) != (r.word() == "("):
+        raise r.error(f'cursor "{cursor.name}" has {"" if cursor.parameters else "no "}arguments')
+    by_name = {r.variables[parameter].name: parameter for parameter in cursor.parameters}
+    given: dict[int, pl.Sql] = {}
+    for parameter in cursor.parameters:
+        r.expect("," if given else "(")
+        named = r.word(1) == ":="
+        which = by_name.get(r.token().value) if named else parameter
+        if which is None or which in given:
+            raise r.error(f'cursor "{cursor.name}" has no such argument, or it is given twice')
+        r.at += 2 * named
+        given[which] = r.expression(",", ")")
+    if given:
+        r.expect(")")
+    return pl.Open(slot, cursor.query, cursor.scroll, tuple(given.items()))
+
+
+def read_fetch(r: Reader) -> pl.Fetch:
+    """After FETCH or MOVE."""
+    moves = r.word(-1) == "move"
+    direction = r.take("next", "prior", "first", "last", "absolute", "relative", "forward", "backward")
+    count: pl.Sql | int | None = 1
+    if r.take("all"):
+        count = None
+    elif r.word() not in ("from", "in") and r.word(1) not in ("into", ";"):
+        count = r.expression("from", "in")
+    r.take("from", "in")
+    slot, _ = r.variable(assigned=False)
+    if not moves:
+        r.expect("into")
+        if count != 1 and direction not in ("absolute", "relative"):
+            raise r.error("FETCH statement cannot return multiple rows", "0A000")
+    return pl.Fetch(slot, direction.upper() or "FORWARD", count, () if moves else r.listed(r.place))
+
+
+def read_close(r: Reader) -> pl.Close:
+    """After CLOSE."""
+    return pl.Close(r.variable(assigned=False)[0])

@@ -1,0 +1,189 @@
+"""The tokens of a PL/pgSQL body, read from left to right, and the variables that are declared so far.
+
+SQL inside a body has no end of its own: it goes up to a word of PL/pgSQL outside all parentheses, and is then parsed by
+the SQL parser. Positions are those in the body.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Final, TypeVar
+
+from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.sql.parse import ast, parse_one
+from txndb.sql.parse.keywords import KEYWORDS
+from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.parse.tokens import Token, syntax_error, tokenize
+
+_DEPTHS: Final = {"(": 1, "[": 1, ")": -1, "]": -1}
+
+
+def _tokens(text: str) -> list[Token]:
+    """SQL's, but that `1..5` has no fraction in it."""
+    dots = {t.start for t in tokenize(text) if t.kind == "DOT" and text.startswith("..", t.start)}
+    apart = re.sub(r"\.\.", lambda found: ", " if found.start() in dots else "..", text)
+    return [Token("DOTS", "..", t.start, t.start + 2) if t.start in dots else t for t in tokenize(apart)]
+
+
+class Reader:
+    """One body's."""
+
+    def __init__(self, text: str, given: Sequence[str], slots: Mapping[tuple[str, ...], int]) -> None:
+        self.text = text
+        self.tokens = _tokens(text)
+        self.at = 0
+        self.variables = [pl.Variable(name) for name in given]
+        self.slots = dict(slots)
+        """The names in scope; replaced by a copy for each block."""
+        self._breaks = [found.start() for found in re.finditer("\n", text)]
+
+    # --- tokens
+
+    def token(self, ahead: int = 0) -> Token:
+        return self.tokens[min(self.at + ahead, len(self.tokens) - 1)]
+
+    def word(self, ahead: int = 0) -> str:
+        """A token as it is written, in lower case: what is quoted is no key word."""
+        token = self.token(ahead)
+        return self.text[token.start : token.end].lower()
+
+    def line(self) -> int:
+        return bisect_left(self._breaks, self.token().start) + 1
+
+    def take(self, *words: str) -> str:
+        """The next word if it is one of these; else ""."""
+        word = self.word()
+        if word not in words:
+            return ""
+        self.at += 1
+        return word
+
+    def expect(self, *words: str) -> None:
+        """These, one after the other."""
+        for word in words:
+            if not self.take(word):
+                raise self.error()
+
+    def value(self, kind: str) -> str:
+        """A STRING, or an INTEGER."""
+        if self.token().kind != kind:
+            raise self.error()
+        self.at += 1
+        return self.token(-1).value
+
+    def error(self, message: str = "", code: str = "42601", ahead: int = 0) -> SqlError:
+        token = self.token(ahead)
+        return (
+            sql_error(code, message, position=token.start + 1) if message else syntax_error(self.text, token)
+        )
+
+    def name(self) -> str:
+        token = self.token()
+        if token.kind not in ("IDENT", "PARAM") and token.kind not in KEYWORDS:
+            raise self.error()
+        self.at += 1
+        return _name(token)
+
+    def dotted(self) -> tuple[str, ...]:
+        parts = [self.name()]
+        while self.take("."):
+            parts.append(self.name())
+        return tuple(parts)
+
+    def listed(self, item: Callable[[], T], between: str = ",") -> tuple[T, ...]:
+        items = [item()]
+        while self.take(between):
+            items.append(item())
+        return tuple(items)
+
+    # --- SQL
+
+    def skip_to(self, *ends: str) -> int:
+        """Go to the first of these words outside parentheses; where that began."""
+        first, depth = self.at, 0
+        while depth or self.word() not in ends:
+            depth += _DEPTHS.get(self.word(), 0)
+            if depth < 0 or self.word() in (";", ""):
+                raise self.error()
+            self.at += 1
+        return first
+
+    def text_from(self, first: int) -> str:
+        if first == self.at:
+            raise self.error("missing expression")
+        return self.text[self.tokens[first].start : self.token(-1).end]
+
+    def parsed(self, first: int, before: str, text: str) -> pl.Sql:
+        """`before + text`, which stands for the tokens from `first` to here."""
+        try:
+            node = parse_one(before + text)
+        except TxndbError as error:
+            error.position = error.position and error.position - len(before) + self.tokens[first].start
+            raise
+        named = {_name(token) for token in self.tokens[first : self.at]}
+        return pl.Sql(
+            node, before + text, {name: slot for name, slot in self.slots.items() if name[-1] in named}
+        )
+
+    def expression(self, *ends: str) -> pl.Sql:
+        first = self.skip_to(*ends)
+        return self.parsed(first, "SELECT ", self.text_from(first))
+
+    def statement(self, *ends: str) -> pl.Sql:
+        first = self.skip_to(*ends)
+        return self.parsed(first, "", self.text_from(first))
+
+    # --- variables
+
+    def declare(self, variable: pl.Variable, label: str = "") -> int:
+        self.variables.append(variable)
+        slot = self.slots[variable.name,] = self.slots[label, variable.name] = len(self.variables) - 1
+        return slot
+
+    @contextmanager
+    def scope(self) -> Iterator[None]:
+        """What is declared inside has no name afterwards."""
+        outer, self.slots = self.slots, dict(self.slots)
+        yield
+        self.slots = outer
+
+    def find(self, parts: tuple[str, ...]) -> tuple[int, tuple[str, ...]] | None:
+        """The variable that a name begins with, and the rest of the name."""
+        return next(((self.slots[parts[:n]], parts[n:]) for n in (2, 1) if parts[:n] in self.slots), None)
+
+    def variable(self, *, assigned: bool = True) -> tuple[int, tuple[str, ...]]:
+        """`find` of the name that comes next."""
+        first, parts = self.at, self.dotted()
+        found = self.find(parts)
+        if found is None:
+            raise self.error(f'"{".".join(parts)}" is not a known variable', ahead=first - self.at)
+        if assigned and (variable := self.variables[found[0]]).constant:
+            raise self.error(f'variable "{variable.name}" is declared CONSTANT', "22005", first - self.at)
+        return found
+
+    def place(self) -> pl.Place:
+        slot, fields = self.variable()
+        if len(fields) > 1:
+            raise self.error(ahead=-2)
+        return pl.Place(slot, *fields)
+
+
+def _name(token: Token) -> str:
+    return f"${token.value}" if token.kind == "PARAM" else token.value
+
+
+def first_target(sql: pl.Sql) -> ast.Expr:
+    """The expression that a query was made of."""
+    if (
+        not isinstance(sql.node, ast.Query)
+        or not isinstance(sql.node.body, ast.Select)
+        or not sql.node.body.targets
+    ):
+        raise sql_error("42601", f'"{sql.text}" is not an expression')
+    return sql.node.body.targets[0].expr
+
+
+T = TypeVar("T")

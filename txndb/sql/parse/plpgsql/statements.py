@@ -1,0 +1,233 @@
+"""Blocks, branches, loops and what leaves them: PL/pgSQL by recursive descent.
+
+Reference: PostgreSQL 15 documentation, chapter 43.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from txndb.sql.parse import ast
+from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.parse.plpgsql.conditions import codes_of
+from txndb.sql.parse.plpgsql.declarations import read_declarations, read_open, read_query
+from txndb.sql.parse.plpgsql.reader import Reader
+from txndb.sql.parse.plpgsql.simple import SIMPLE_STATEMENTS, read_assignment, read_condition, read_sql
+
+_ENDS: Final = ("end", "else", "elsif", "elseif", "when", "exception")
+_OPERAND: Final = " case"
+_RECORD: Final = ast.TypeName(("record",))
+
+
+class Returns(NamedTuple):
+    """What RETURN may say. `value`: whether it, or RETURN NEXT, has an expression."""
+
+    is_set: bool
+    value: bool
+
+
+def parse_body(
+    text: str, given: Sequence[str], slots: Mapping[tuple[str, ...], int], returns: Returns
+) -> pl.Routine:
+    """The tree of a body that has the `given` variables, under the names in `slots`."""
+    r = Reader(text, given, slots)
+    conflict = "error"
+    while r.take("#"):
+        if r.take("variable_conflict"):
+            conflict = r.take("error", "use_variable", "use_column")
+        elif r.take("print_strict_params", "option"):
+            r.name()
+    statements = _Statements(r, returns)
+    block = statements.block(statements.label())
+    r.take(";")
+    if r.word():
+        raise r.error()
+    return pl.Routine(block, tuple(r.variables), conflict)
+
+
+class _Statements:
+    def __init__(self, reader: Reader, returns: Returns) -> None:
+        self.r = reader
+        self._returns = returns
+        self._around: list[tuple[str, bool]] = []
+        """The labels of the blocks and loops around, and whether each is a loop."""
+
+    def _steps(self) -> pl.Steps:
+        r, steps = self.r, []
+        while r.word() not in _ENDS:
+            if not r.take("null"):
+                label = self.label()
+                line, title = r.line(), r.word().upper()
+                step = self._step(label)
+                step.line, step.title = line, step.title or title
+                steps.append(step)
+            r.expect(";")
+        return tuple(steps)
+
+    def _step(self, label: str) -> pl.Step:
+        r = self.r
+        if r.word() in ("declare", "begin"):
+            return self.block(label)
+        if word := r.take("loop", "while", "for", "foreach"):
+            with r.scope():
+                return self._loop(word, label)
+        if label:
+            raise r.error()
+        if r.word(1) in (":=", "=", "[", "."):
+            return read_assignment(r)
+        match r.take("if", "case", "exit", "continue", "return", *SIMPLE_STATEMENTS):
+            case "if":
+                return self._if()
+            case "case":
+                return self._case()
+            case "exit" | "continue":
+                return self._jump()
+            case "return":
+                return self._return()
+            case "":
+                return read_sql(r)
+            case word:
+                return SIMPLE_STATEMENTS[word](r)
+
+    def label(self) -> str:
+        if not self.r.take("<<"):
+            return ""
+        label = self.r.name()
+        self.r.expect(">>")
+        return label
+
+    def _end(self, label: str, *words: str) -> None:
+        r = self.r
+        self._around.pop()
+        r.expect("end", *words)
+        if r.word() not in (";", "", "if", "loop", "case") and (found := r.name()) != label:
+            raise r.error(f'end label "{found}" differs from block\'s label "{label}"', ahead=-1)
+
+    def block(self, label: str) -> pl.Block:
+        r = self.r
+        self._around.append((label, False))
+        with r.scope():
+            declared = read_declarations(r, label) if r.take("declare") else ()
+            line = r.line()
+            r.expect("begin")
+            made = pl.Block(label, declared, self._steps(), line=line, title="statement block")
+            if r.take("exception"):
+                text = ast.TypeName(("text",))
+                made.sqlstate, _ = (
+                    r.declare(pl.Variable(n, text, constant=True), label) for n in ("sqlstate", "sqlerrm")
+                )
+                r.expect("when")
+                made.handlers = r.listed(self._handler, "when")
+        self._end(label)
+        return made
+
+    def _handler(self) -> pl.Handler:
+        names = self.r.listed(lambda: read_condition(self.r), "or")
+        self.r.expect("then")
+        codes = [code for name in names for code in ([""] if name == "others" else codes_of(name))]
+        return pl.Handler(tuple(code.removesuffix("000") for code in codes), self._steps())
+
+    # --- branches
+
+    def _branch(self, operand: int | None = None) -> tuple[pl.Sql, pl.Steps]:
+        r = self.r
+        if operand is None:
+            condition = r.expression("then")
+        else:
+            first = r.skip_to("then")
+            condition = r.parsed(first, f'SELECT "{_OPERAND}".f1 IN (', r.text_from(first) + ")")
+            condition = replace(condition, slots={**condition.slots, (_OPERAND,): operand})
+        r.expect("then")
+        return condition, self._steps()
+
+    def _if(self) -> pl.Step:
+        branches = [self._branch()]
+        while self.r.take("elsif", "elseif"):
+            branches.append(self._branch())
+        otherwise = self._steps() if self.r.take("else") else ()
+        self.r.expect("end", "if")
+        return pl.If(tuple(branches), otherwise)
+
+    def _case(self) -> pl.Step:
+        r = self.r
+        operand = None if r.word() == "when" else r.expression("when")
+        slot = None if operand is None else r.declare(pl.Variable(_OPERAND, _RECORD))
+        r.expect("when")
+        branches = r.listed(lambda: self._branch(slot), "when")
+        otherwise = self._steps() if r.take("else") else None
+        r.expect("end", "case")
+        return pl.If(branches, otherwise, operand, slot or 0)
+
+    # --- loops
+
+    def _loop(self, word: str, label: str) -> pl.Step:
+        r = self.r
+        made: pl.While | pl.For
+        if word == "for":
+            made = self._for(label)
+        elif word == "foreach":
+            places = r.listed(r.place)
+            dimensions = int(r.value("INTEGER")) if r.take("slice") else 0
+            r.expect("in", "array")
+            made = pl.For(label, places, pl.Elements(r.expression("loop"), dimensions), ())
+        else:
+            made = pl.While(label, r.expression("loop") if word == "while" else None, ())
+        if word != "loop":
+            r.expect("loop")
+        self._around.append((label, True))
+        made.body = self._steps()
+        self._end(label, "loop")
+        return made
+
+    def _for(self, label: str) -> pl.For:
+        """A loop over numbers or over a cursor declares its variable; one over a query has it declared."""
+        r = self.r
+        start = r.skip_to("in")
+        cursor = r.slots.get((r.token(1).value,))
+        r.skip_to("..", "loop")
+        counts, r.at = r.word() == "..", start
+        if not counts and (cursor is None or r.variables[cursor].query is None):
+            places = r.listed(r.place)
+            r.expect("in")
+            return pl.For(label, places, read_query(r, "loop"), ())
+        variable = pl.Variable(r.name(), ast.TypeName(("int4",)) if counts else _RECORD)
+        r.expect("in")
+        over = self._counting() if counts else read_open(r)
+        return pl.For(label, (pl.Place(r.declare(variable, label)),), over, ())
+
+    def _counting(self) -> pl.Counting:
+        r = self.r
+        reverse, first = bool(r.take("reverse")), r.expression("..")
+        r.expect("..")
+        return pl.Counting(
+            first, r.expression("by", "loop"), r.expression("loop") if r.take("by") else None, reverse
+        )
+
+    # --- ways out
+
+    def _jump(self) -> pl.Step:
+        r = self.r
+        word = r.word(-1).upper()
+        label = "" if r.word() in (";", "when") else r.name()
+        loops = [is_loop for name, is_loop in self._around if (name == label if label else is_loop)]
+        if not loops:
+            missing = f'there is no label "{label}" around this statement'
+            raise r.error(missing if label else f"{word} cannot be used outside a loop", ahead=-1)
+        if word == "CONTINUE" and not loops[-1]:
+            raise r.error(f'block label "{label}" cannot be used in CONTINUE', ahead=-1)
+        return pl.Jump(word == "EXIT", label, r.expression(";") if r.take("when") else None)
+
+    def _return(self) -> pl.Step:
+        r, returns = self.r, self._returns
+        more = "" if (r.word(),) in r.slots and not returns.is_set else r.take("next", "query").upper()
+        if more and not returns.is_set:
+            raise r.error(f"cannot use RETURN {more} in a non-SETOF function", "42804", -2)
+        if more == "QUERY":
+            return pl.ReturnQuery(read_query(r, ";"), title="RETURN QUERY")
+        value = r.expression(";") if returns.value and (more or not returns.is_set) else None
+        if r.word() != ";":
+            raise r.error("RETURN cannot have a parameter in this function", "42804")
+        return pl.ReturnNext(value, title="RETURN NEXT") if more else pl.Return(value)

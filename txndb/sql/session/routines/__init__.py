@@ -1,0 +1,1 @@
+"""Running the functions, procedures and triggers that users made."""
