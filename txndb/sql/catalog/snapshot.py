@@ -150,6 +150,11 @@ class Catalog:
         found = [d for d in self.descriptors.values() if isinstance(d, TypeDesc)]
         return [d for d in found if d.database_id == database_id]
 
+    @property
+    def has_functions(self) -> bool:
+        """Whether users have made any, in any database. Not noted: who calls one has looked it up."""
+        return bool(self._functions)
+
     def overloads(self, database_id: int, name: str) -> Sequence[FunctionDesc]:
         """The functions and procedures of that name, in all schemas."""
         if self.noted is not None:

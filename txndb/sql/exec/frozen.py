@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from txndb.encoding.keys import index_prefix
 from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
 from txndb.sql.exec.program import program_compiler
 from txndb.sql.exec.table import TableCodec
@@ -38,19 +39,24 @@ class Frozen:
         self._order = KeyOrder()
         self._compile = program_compiler()
         self.tables: set[int] = set()
-        """The ids of those that were written."""
+        """The ids of those that other statements have written."""
 
     def note(self, codec: TableCodec, old: Sequence[Any], new: Sequence[Any], writer: object) -> None:
         """Rows went and came."""
-        prefixes = (codec.primary.prefix, *[index.prefix for index in codec.secondary])
+        prefixes = (
+            codec.primary.prefix,
+            *[index_prefix(codec.table.id, index.id) for index in codec.table.indexes],
+        )
         self._noted.setdefault(prefixes, []).append((codec, old, new, writer is self._owner))
-        self.tables.add(codec.table.id)
+        if writer is not self._owner:
+            self.tables.add(codec.table.id)
 
     def _catch_up(self, key: bytes) -> None:
         for prefixes in [prefixes for prefixes in self._noted if key.startswith(prefixes)]:
             for codec, old, new, own in self._noted.pop(prefixes):
                 for at, row in enumerate((*old, *new)):
-                    self._keep(row_writes(codec, row[: codec.width]), existed=at < len(old), own=own)
+                    terms = [pair for index in codec.inverted for pair in index.keys(row).items()]
+                    self._keep(row_writes(codec, row[: codec.width]) + terms, existed=at < len(old), own=own)
 
     def _keep(self, writes: list[tuple[bytes, bytes]], *, existed: bool, own: bool) -> None:
         if own:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.parse import ast
@@ -799,6 +800,10 @@ def resolve_column(statement: Statement, scope: Scope, node: ast.ColumnRef) -> B
         if found:
             if chain and chain[-1].host is not None and isinstance(found[0].col, Col):
                 chain[-1].host.positions.setdefault(found[0].col.id, node.pos)
+            if statement.mentions is not None and node.pos and found[0].table:
+                statement.mentions.append(
+                    (found[0].relation_id, replace(node, parts=(found[0].table, found[0].name)))
+                )
             return _through(statement, chain, found[0].col)
         if len(node.parts) == 2 and current.has_table(node.parts[0]):
             break  # the table hides one of the same name further out

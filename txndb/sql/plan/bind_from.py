@@ -73,7 +73,12 @@ def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Sc
     """Bind one FROM item, adding its names to `scope`; `lateral` is the scope its expressions may look into."""
     match item:
         case ast.TableRef():
-            return _table(binder, item, scope)
+            plan = _table(binder, item, scope)
+            mentions = binder.st.mentions
+            if mentions and mentions[-1][1] is item.name:
+                for column in scope.columns[len(item.alias.columns) if item.alias else 0 :]:
+                    column.relation_id = mentions[-1][0]
+            return plan
         case ast.SampledTable():
             exprs = binder.exprs(scope.beside(), "functions in FROM")
             return sampled(exprs, item, _table(binder, item.table, scope))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
@@ -18,11 +18,12 @@ from txndb.sql.parse.plpgsql.statements import Returns, parse_body
 from txndb.sql.parse.routinetree import Body, TypeOfColumn
 from txndb.sql.plan.bind_dml import no_rows
 from txndb.sql.plan.bind_expr import ExprBinder
-from txndb.sql.plan.calls import RoutineCall
+from txndb.sql.plan.calls import RoutineCall, result_type
 from txndb.sql.plan.coerce import resolve_type_name
 from txndb.sql.plan.domains import find_domain
 from txndb.sql.plan.expr import Bound, Col
 from txndb.sql.plan.fields import place_of_field
+from txndb.sql.plan.planner import plan_statement
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.variables import TRANSITION, Variables, argument_slots
 from txndb.sql.types.core import (
@@ -175,4 +176,35 @@ def bind_when(st: Statement, table: TableDesc | ViewDesc, condition: ast.Expr) -
     for side, first in (("new", 0), ("old", len(fields))):
         columns = [Col(type_, at, name) for at, (name, type_) in enumerate(fields, first)]
         scope.add_table(side, [column.name for column in columns], columns)
+    for column in scope.columns:
+        column.relation_id = table.id
     return ExprBinder(st, scope, no_rows, clause="trigger WHEN conditions").bind_condition(condition, "WHEN")
+
+
+def declared_call(function: FunctionDesc) -> RoutineCall:
+    """A call with the very types that the function declares."""
+    return RoutineCall(
+        function.id, tuple(type_by_oid(a.type_oid) for a in function.arguments), result_type(function)
+    )
+
+
+def plan_sql_body(st: Statement, function: FunctionDesc) -> list[SqlType] | None:
+    """Plan the statements of a function in SQL, noting in `st` what they name; the types of the last one's columns."""
+    body = bind_body(st, function, declared_call(function))
+    output = None
+    for sql in cast(list[pl.Sql], body.code):
+        output = None
+        if isinstance(sql.node, ast.Query | ast.Insert | ast.Update | ast.Delete | ast.Merge):
+            own = Statement(st.catalog, st.info, st.virtual, [one.type for one in body.declared], st.context)
+            own.variables, own.relations, own.mentions, own.stars = (
+                body.given,
+                st.relations,
+                st.mentions,
+                st.stars,
+            )
+            output = plan_statement(own, sql.node).output
+        elif function.form:
+            raise FeatureNotSupportedError(
+                "only queries and data changes are supported in an unquoted function body"
+            )
+    return None if output is None else [column.type for column in output]

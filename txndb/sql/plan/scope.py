@@ -26,6 +26,8 @@ class ScopeColumn(msgspec.Struct):
     col: Bound
     unqualified: bool = True
     starred: bool = True
+    relation_id: int = 0
+    """The table or view that has it under this very name."""
     listed: bool = True
     """Whether it is one of `table.*`."""
 

@@ -16,7 +16,9 @@ from txndb.sql.exec.ddl.create import add_sequence, check_name_free
 from txndb.sql.exec.ddl.defaults import must_name_relations
 from txndb.sql.exec.ddl.find import maybe_table, schema_id_of
 from txndb.sql.exec.ddl.stored import kept_default, with_renamed_column
+from txndb.sql.exec.ddl.triggers import enable_trigger, without_triggers_of
 from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import EnableTrigger
 from txndb.sql.plan.bind_dml import default_of
 from txndb.sql.plan.deparse import deparse
 
@@ -46,6 +48,8 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
             raise FeatureNotSupportedError(
                 f"ALTER TABLE: {words_of(action)} is not supported yet", position=action.pos
             )
+        if isinstance(action, ast.DropColumn | ast.SetType):
+            table = without_triggers_of(c, table, action)
         changed = await handler(c, table, action)
         if changed is not table:
             c.apply([changed])
@@ -157,6 +161,7 @@ _ACTIONS: dict[type, Action] = {
     ast.AlterConstraint: constraints.alter_constraint,
     ast.RenameConstraint: constraints.rename_constraint,
     ast.NoAction: _no_action,
+    EnableTrigger: enable_trigger,
     ast.SetDefault: _set_default,
     ast.SetNotNull: _set_not_null,
     ast.RenameTable: _rename_table,

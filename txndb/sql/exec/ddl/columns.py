@@ -7,6 +7,7 @@ import msgspec
 from txndb.errors import TxndbError, sql_error
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, IndexDesc, TableDesc, is_rowid, rowid_name
+from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.exec.codegen import Batch, Codegen, row_tuple
 from txndb.sql.exec.ddl.backfill import each_row, rewrite_table
@@ -36,10 +37,11 @@ from txndb.sql.exec.ddl.stored import (
 )
 from txndb.sql.exec.table import Row, TableCodec, column_type
 from txndb.sql.parse import ast
-from txndb.sql.plan.bind_dml import default_of, parse_expression
+from txndb.sql.plan.bind_dml import assign, default_of, parse_expression
 from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.deparse import deparse
 from txndb.sql.plan.expr import Bound, is_volatile
+from txndb.sql.types.core import USER_TYPES
 
 
 def column_of(table: TableDesc, name: str) -> ColumnDesc:
@@ -108,7 +110,10 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     else:
         default = _own_default(c, column)
         column = kept_default(c, column)
-        each = default is not None and is_volatile(default)
+        # The text of a user's type cannot be read without the catalogue; a domain judges only rows that there are.
+        each = default is not None and (
+            is_volatile(default) or column.type_oid >= USER_TYPES or bool(column.domain_id)
+        )
     if default is not None and not each:
         column = msgspec.structs.replace(column, missing=_missing(c, column, default))
     if column.not_null and column.missing is None and not each:
@@ -126,7 +131,7 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
 
 def _own_default(c: DdlContext, column: ColumnDesc) -> Bound | None:
     """The column's default as an expression over the catalogue as it is now, its own sequence included."""
-    if column.default is None:
+    if column.default is None and not column.domain_id:
         return None
     c.env.session.catalog = c.catalog
     return must_name_relations(c, default_of(c.statement(), column))
@@ -262,13 +267,18 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         message = "cannot alter type of a column used by a generated column"
         raise sql_error("0A000", message, detail=detail)
     oid, typmod, _, domain_id = type_of_column(c, msgspec.structs.replace(action.type, pos=0))
-    if domain_id:
-        raise sql_error("0A000", "changing a column to a domain is not supported", position=action.type.pos)
     check_collation(action.collation, oid)
-    new = msgspec.structs.replace(old, type_oid=oid, typmod=typmod, domain_id=0)
-    value = _converted(c, table, new, action)
+    new = msgspec.structs.replace(
+        old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid)
+    )
+    value = assign(c.statement(), _converted(c, table, new, action), new)
     new = _with_default(c, old, new)
-    if action.using is None and not using and _needs_no_rewrite(column_type(old), column_type(new)):
+    if (
+        action.using is None
+        and not using
+        and not domain_id
+        and _needs_no_rewrite(column_type(old), column_type(new))
+    ):
         changed = with_column(table, new)
         bind_checks(c, changed)
     else:

@@ -18,6 +18,7 @@ from txndb.sql.catalog.store import garbage_key, write_changes
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.plan.scope import Statement
+from txndb.sql.types.core import SqlType
 from txndb.txn.api import KV, Txn
 
 
@@ -35,6 +36,9 @@ class DdlContext:
         self.env = env
         self.catalog: Catalog = x.catalog
         self.changed = False
+        self.variables: Any = None
+        """What the query of CREATE TABLE … AS may name in a function, with `param_types`."""
+        self.param_types: Sequence[SqlType | None] = ()
         self.notices: list[tuple[str, str, str]] = []
         self.cascaded: list[str] = []
         """What went with something else by CASCADE, for one NOTICE in the end."""
@@ -57,9 +61,22 @@ class DdlContext:
         if self.x.deferred.concerns(table.id):
             raise sql_error("55006", f'cannot {what} "{table.name}" because it has pending trigger events')
 
-    def statement(self) -> Statement:
+    def cascade(self, dropped: str, dependents: Sequence[str], allowed: bool) -> None:
+        """These go with something by CASCADE; 2BP01 without."""
+        if dependents and not allowed:
+            raise sql_error(
+                "2BP01",
+                f"cannot drop {dropped} because other objects depend on it",
+                detail="\n".join(f"{dependent} depends on {dropped}" for dependent in dependents),
+                hint="Use DROP ... CASCADE to drop the dependent objects too.",
+            )
+        self.cascaded += dependents
+
+    def statement(self, catalog: Catalog | None = None) -> Statement:
         """For binding expressions."""
-        return Statement(self.catalog, self.info, self.virtual, [], self.env)
+        made = Statement(catalog or self.catalog, self.info, self.virtual, list(self.param_types), self.env)
+        made.variables = self.variables
+        return made
 
     def apply(self, put: Sequence[Descriptor], dropped: Sequence[int] = ()) -> None:
         """Change descriptors: in the transaction and in the catalogue it goes on with.

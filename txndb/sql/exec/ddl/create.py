@@ -19,6 +19,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     rowid_name,
 )
+from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.defaults import must_name_relations
@@ -193,10 +194,8 @@ def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
 
 def type_of_column(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool, int]:
     """(type oid, typmod, whether SERIAL, id of the domain) of what a column definition says."""
-    domain = None if node.array_dims else find_domain(c.statement(), node.parts)
-    if domain is not None:
-        return domain.base_oid, domain.typmod, False, domain.id
-    return (*storable_type(c, node), 0)
+    domain = find_domain(c.statement(), node.parts)
+    return (*storable_type(c, node), domain.id if domain is not None else 0)
 
 
 def _check_identity(
@@ -257,6 +256,7 @@ def make_column(
         identity=identity,
         generated=generated,
         domain_id=domain_id,
+        fields=stored_fields(c.catalog, oid),
     )
     return made, serial
 

@@ -1,24 +1,32 @@
-"""CREATE DOMAIN."""
+"""CREATE and ALTER DOMAIN."""
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import count
 
 import msgspec
+from msgspec.structs import replace
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import CheckDesc, TypeDesc
 from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.exec.codegen import Codegen, batch_project
+from txndb.sql.exec.ddl.backfill import each_row
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.create import storable_type
 from txndb.sql.exec.ddl.find import must_be_here
+from txndb.sql.exec.ddl.types import find_type_named
+from txndb.sql.exec.table import TableCodec, column_type
 from txndb.sql.parse import ast
-from txndb.sql.plan.bind_dml import no_rows
+from txndb.sql.parse.routinetree import AlterDomain, Body
+from txndb.sql.plan.bind_dml import assign, no_rows
 from txndb.sql.plan.bind_expr import ExprBinder
+from txndb.sql.plan.bodies import located_in
 from txndb.sql.plan.coerce import coerce
 from txndb.sql.plan.deparse import deparse
-from txndb.sql.plan.domains import base_type, bind_check
-from txndb.sql.plan.expr import Const
+from txndb.sql.plan.domains import base_type, bind_check, find_domain
+from txndb.sql.plan.expr import Col, Const
 from txndb.sql.plan.scope import Scope, target_schema_id
 
 
@@ -37,6 +45,8 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
     if serial:
         raise sql_error("42704", f'type "{node.type.name}" does not exist', position=node.type.pos)
     domain = TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, base_oid=oid, typmod=typmod)
+    if (below := find_domain(c.statement(), node.type.parts)) is not None:
+        domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
     for constraint in node.constraints:
         domain = _constrained(c, domain, constraint)
     c.apply([domain])
@@ -60,6 +70,73 @@ def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) ->
             bind_check(st, constraint.expr, type_, binder, Const(type_, None))
             taken = {check.name for check in domain.checks}
             free = (made for n in count() if (made := f"{domain.name}_check{n or ''}") not in taken)
-            check = CheckDesc(constraint.name or next(free), deparse(constraint.expr))
+            if constraint.name in taken:
+                raise _exists(domain, constraint.name)
+            check = CheckDesc(
+                constraint.name or next(free), constraint.text or deparse(constraint.expr), constraint.valid
+            )
             return msgspec.structs.replace(domain, checks=(*domain.checks, check))
     raise sql_error("42601", "unique constraints not possible for domains", position=constraint.pos)
+
+
+def _exists(domain: TypeDesc, name: str) -> SqlError:
+    return sql_error("42710", f'constraint "{name}" for domain "{domain.name}" already exists')
+
+
+async def alter_domain(c: DdlContext, node: AlterDomain) -> str:
+    """ALTER DOMAIN. What it asks of values from now on is asked of all that are stored."""
+    old = find_type_named(c, node.name)
+    if old is None or not old.base_oid:
+        raise sql_error("42809", f"{node.name} is not a domain")
+    with located_in(Body("")):
+        new = _altered(c, old, node.action)
+    known = {check.expression for check in old.checks if check.valid}
+    checks = tuple(check for check in new.checks if check.valid and check.expression not in known)
+    if checks or new.not_null > old.not_null:
+        await _test_stored(c, replace(new, checks=checks))
+    c.apply([new])
+    return "ALTER DOMAIN"
+
+
+def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDesc:
+    checks = {check.name: check for check in domain.checks}
+    match action:
+        case ast.SetDefault(expr=expr):
+            return (
+                _constrained(c, domain, ast.DefaultValue(None, expr))
+                if expr
+                else replace(domain, default=None)
+            )
+        case ast.SetNotNull():
+            return replace(domain, not_null=action.not_null)
+        case ast.AddConstraint():
+            return _constrained(c, domain, action.constraint)
+        case ast.DropConstraint(name=name) if name in checks:
+            del checks[name]
+        case ast.DropConstraint(name=name, if_exists=True):
+            c.note(f'constraint "{name}" of domain "{domain.name}" does not exist, skipping')
+        case ast.ValidateConstraint(name=name) if name in checks:
+            checks[name] = replace(checks[name], valid=True)
+        case ast.RenameConstraint(old=name) if name in checks:
+            if action.new in checks:
+                raise _exists(domain, action.new)
+            checks[name] = replace(checks[name], name=action.new)
+        case (
+            ast.DropConstraint(name=name) | ast.ValidateConstraint(name=name) | ast.RenameConstraint(old=name)
+        ):
+            raise sql_error("42704", f'constraint "{name}" of domain "{domain.name}" does not exist')
+    return replace(domain, checks=tuple(checks.values()))
+
+
+async def _test_stored(c: DdlContext, domain: TypeDesc) -> None:
+    """Wherever its values are: in columns, their elements and their fields, also under other domains."""
+    here = c.info.database_id
+    others = [replace(other, checks=(), not_null=False) for other in c.catalog.types(here)]
+    st = c.statement(c.catalog.with_changes([*others, domain], ()))
+    for table in c.catalog.tables(here):
+        values = [assign(st, Col(column_type(column), column.position), column) for column in table.columns]
+        if tests := [value for value in values if not isinstance(value, Col)]:
+            test = batch_project(
+                Codegen({column.position: column.position for column in table.columns}, 0), tests
+            )
+            await each_row(c, TableCodec(table), partial(c.x.call, test))

@@ -8,9 +8,12 @@ from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     ColumnDesc,
+    Descriptor,
     ForeignKeyDesc,
+    FunctionDesc,
     SequenceDesc,
     TableDesc,
+    TypeDesc,
     ViewDesc,
 )
 from txndb.sql.catalog.snapshot import Catalog
@@ -25,7 +28,13 @@ from txndb.sql.exec.ddl.schemas import find_object, find_schema, objects_in
 from txndb.sql.exec.ddl.types import drop_type
 from txndb.sql.parse import ast
 
-_KINDS = {TableDesc: "table", ViewDesc: "view", SequenceDesc: "sequence"}
+_KINDS = {
+    TableDesc: "table",
+    ViewDesc: "view",
+    SequenceDesc: "sequence",
+    TypeDesc: "type",
+    FunctionDesc: "function",
+}
 
 
 def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
@@ -48,6 +57,7 @@ def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
         c.txn.delete(sequence_key(sequence.id))
     dropped += [view.id for view in c.catalog.views(found.id)]
     dropped += [made.id for made in c.catalog.types(found.id)]
+    dropped += [function.id for function in c.catalog.functions(found.id)]
     dropped += [schema.id for schema in c.catalog.schemas(found.id) if schema.database_id == found.id]
     c.apply([], dropped)
 
@@ -154,24 +164,12 @@ def _drop_schema(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
         raise FeatureNotSupportedError("the schema public cannot be dropped", position=node.pos)
     held = [found for found in objects_in(c, schema) if not getattr(found, "owner_table_id", 0)]
     made = [found for found in c.catalog.types(c.info.database_id) if found.schema_id == schema.id]
-    if made and not node.cascade:
-        raise sql_error(
-            "2BP01",
-            f"cannot drop schema {schema.name} because other objects depend on it",
-            detail="\n".join(f"type {schema.name}.{t.name} depends on schema {schema.name}" for t in made),
-            hint="Use DROP ... CASCADE to drop the dependent objects too.",
-        )
-    if held and not node.cascade:
-        raise sql_error(
-            "2BP01",
-            f"cannot drop schema {schema.name} because other objects depend on it",
-            detail="\n".join(
-                f"{_KINDS[type(found)]} {schema.name}.{found.name} depends on schema {schema.name}"
-                for found in held
-            ),
-            hint="Use DROP ... CASCADE to drop the dependent objects too.",
-        )
-    c.cascaded += [f"{_KINDS[type(found)]} {schema.name}.{found.name}" for found in held]
+    functions = [found for found in c.catalog.functions(c.info.database_id) if found.schema_id == schema.id]
+    inside: list[Descriptor] = [*held, *made, *functions]
+    c.cascade(
+        f"schema {schema.name}", [f"{_KINDS[type(d)]} {schema.name}.{d.name}" for d in inside], node.cascade
+    )
+    c.apply([], [function.id for function in functions])
     for found in held:
         if isinstance(found, TableDesc):
             _drop_found(c, found)
@@ -285,14 +283,19 @@ def _drop_index(c: DdlContext, name: ast.Name, if_exists: bool, cascade: bool) -
     c.apply([without_unused(msgspec.structs.replace(table, indexes=kept))])
 
 
-async def truncate(c: DdlContext, node: ast.Truncate) -> str:
-    """TRUNCATE: every index gets a new id, so that its old data is garbage."""
+def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
+    """All that a TRUNCATE empties."""
     tables: list[TableDesc] = []
     for name in node.tables:
         if maybe_table(c.catalog, c.info, name) is None:
             _missing_schema(c, name, if_exists=True)
         tables.append(find_table(c.catalog, c.info, name))
-    for table in _with_referring(c, tables, cascade=node.cascade):
+    return _with_referring(c, tables, cascade=node.cascade)
+
+
+async def truncate(c: DdlContext, node: ast.Truncate) -> str:
+    """TRUNCATE: every index gets a new id, so that its old data is garbage."""
+    for table in truncated_tables(c, node):
         first = await allocate_ids(c.kv, 1 + len(table.indexes))
         _discard_all(c, table)
         primary = msgspec.structs.replace(table.primary, id=first)

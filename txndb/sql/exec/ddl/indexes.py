@@ -12,6 +12,7 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.codegen import Batch, Codegen, Row
 from txndb.sql.exec.ddl.backfill import backfill_index, rewrite_table
@@ -26,7 +27,7 @@ from txndb.sql.plan.bind_query import output_name
 from txndb.sql.plan.deparse import deparse
 from txndb.sql.plan.expr import Bound
 from txndb.sql.types import terms
-from txndb.sql.types.core import BOOL, UNKNOWN, type_by_oid
+from txndb.sql.types.core import BOOL, UNKNOWN, element_of, type_by_oid
 from txndb.sql.types.ordering import compares
 
 _ORDERED = re.compile(
@@ -235,7 +236,17 @@ def _held(
     c.needs("indexes over expressions, and partial ones,", expr.pos)
     type_ = BOOL if bound.type.oid == UNKNOWN.oid else bound.type
     text = deparse(expr)
-    made = ColumnDesc(table.next_position, f"({text})", type_.oid, type_.typmod, hidden=True, generated=text)
+    made = ColumnDesc(
+        table.next_position,
+        f"({text})",
+        type_.oid,
+        type_.typmod,
+        hidden=True,
+        generated=text,
+        fields=stored_fields(c.catalog, type_.oid),
+    )
+    if (element_of(type_) or type_).category == "P":
+        raise sql_error("42P16", f"an index expression has pseudo-type {type_}")
     made = kept_generated(c, table, made)
     unfilled = {p for index in table.indexes if not index.valid for p in (*index.columns, index.where)}
     for column in table.columns:

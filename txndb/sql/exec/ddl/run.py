@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors import SqlError, sql_error
+from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.ddl import (
-    alter,
     create,
     domains,
     drop,
@@ -19,8 +19,26 @@ from txndb.sql.exec.ddl import (
     types,
     views,
 )
+from txndb.sql.exec.ddl.alterviews import alter_relation, alter_view
+from txndb.sql.exec.ddl.composites import alter_composite, create_composite, keep_fields_in_step
 from txndb.sql.exec.ddl.context import DdlContext, Outcome
+from txndb.sql.exec.ddl.dependents import drop_dependents
+from txndb.sql.exec.ddl.mentions import follow_renames, must_keep_meaning, with_schemas
+from txndb.sql.exec.ddl.routines import alter_routine, create_routine, drop_routines
+from txndb.sql.exec.ddl.triggers import alter_trigger, create_trigger, drop_trigger
 from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import (
+    AlterComposite,
+    AlterDomain,
+    AlterRoutine,
+    AlterTrigger,
+    AlterView,
+    CreateComposite,
+    CreateRoutine,
+    CreateTrigger,
+    DropRoutine,
+    DropTrigger,
+)
 
 Handler = Callable[[DdlContext, Any], Awaitable[str]]
 
@@ -31,7 +49,17 @@ _HANDLERS: dict[type, Handler] = {
     ast.CreateDatabase: create.create_database,
     ast.Drop: drop.drop,
     ast.Truncate: drop.truncate,
-    ast.AlterTable: alter.alter_table,
+    ast.AlterTable: alter_relation,
+    AlterView: alter_view,
+    AlterDomain: domains.alter_domain,
+    CreateComposite: create_composite,
+    AlterComposite: alter_composite,
+    CreateRoutine: create_routine,
+    AlterRoutine: alter_routine,
+    DropRoutine: drop_routines,
+    CreateTrigger: create_trigger,
+    AlterTrigger: alter_trigger,
+    DropTrigger: drop_trigger,
     ast.CreateExtension: extensions.create_extension,
     ast.CreateSchema: schemas.create_schema,
     ast.Rename: schemas.rename,
@@ -48,16 +76,61 @@ _HANDLERS: dict[type, Handler] = {
 }
 
 
-def _what(node: ast.Drop | ast.AlterTable | ast.Rename) -> str:
-    if isinstance(node, ast.Drop):
-        return f"drop {node.kind.lower()} {', '.join(map(str, node.names))}"
-    return f"alter {node.kind.lower()} {node.table if isinstance(node, ast.AlterTable) else node.name}"
+_KEEP_EXPRESSIONS = (
+    ast.CreateTable,
+    ast.AlterTable,
+    ast.CreateIndex,
+    ast.CreateDomain,
+    AlterDomain,
+    AlterView,
+    CreateRoutine,
+    CreateTrigger,
+)
 
 
-def _check_views(c: DdlContext, before: Catalog, node: ast.Drop | ast.AlterTable | ast.Rename) -> None:
+def _follow_names(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
+    """Kept texts go on to mean what they meant."""
+    if isinstance(node, ast.AlterTable | ast.Rename | AlterView | AlterRoutine):
+        follow_renames(c, before)
+    for made in list(c.catalog.descriptors.values()):
+        if made is before.descriptors.get(made.id):
+            continue
+        if isinstance(made, FunctionDesc):
+            must_keep_meaning(c, before, made.name)
+        elif isinstance(made, TableDesc | ViewDesc | TypeDesc):
+            place = (made.database_id, made.name, made.schema_id)
+            if c.catalog.type(*place) and c.catalog.relation(*place):
+                raise sql_error("42710", f'type "{made.name}" already exists')
+
+
+def _what(node: ast.Statement) -> str:
+    match node:
+        case ast.Drop():
+            return f"drop {node.kind.lower()} {', '.join(map(str, node.names))}"
+        case ast.AlterTable(table=name) | ast.Rename(name=name):
+            return f"alter {node.kind.lower()} {name}"
+    return "change this object"
+
+
+async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
+    """What depends on what was changed follows it, or goes by CASCADE."""
+    actions = getattr(node, "actions", ())
+    cascade = getattr(node, "cascade", False) or any(getattr(action, "cascade", False) for action in actions)
+    _follow_names(c, before, node)
+    takes_away = isinstance(node, ast.Drop | ast.AlterTable | ast.Rename | DropRoutine | AlterComposite)
+    if takes_away:
+        await drop_dependents(c, before, cascade=cascade)
+    keep_fields_in_step(c, before)
+    if takes_away:
+        left = c.catalog
+        _check_views(c, before, node, cascade)
+        if c.catalog is not left:
+            await drop_dependents(c, before, cascade=cascade)
+
+
+def _check_views(c: DdlContext, before: Catalog, node: ast.Statement, cascade: bool) -> None:
     """Views that read what was changed must still work, or go by CASCADE."""
     actions = node.actions if isinstance(node, ast.AlterTable) else ()
-    cascade = getattr(node, "cascade", False) or any(getattr(action, "cascade", False) for action in actions)
     try:
         views.check_views(c, before, _what(node), cascade=cascade)
     except SqlError as error:
@@ -67,19 +140,17 @@ def _check_views(c: DdlContext, before: Catalog, node: ast.Drop | ast.AlterTable
                 raise sql_error(
                     "0A000", "cannot alter type of a column used by a view or rule", detail=detail
                 ) from None
-            if error.code == "2BP01" and isinstance(action, ast.RenameColumn | ast.RenameTable):
-                raise FeatureNotSupportedError(
-                    "renaming what a view reads is not supported", detail=error.detail, position=action.pos
-                ) from None
         raise
 
 
 async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     """Run one DDL statement."""
     before = context.catalog
+    if isinstance(node, _KEEP_EXPRESSIONS):
+        node = with_schemas(context, node)
     tag = await _HANDLERS[type(node)](context, node)
-    if isinstance(node, ast.Drop | ast.AlterTable | ast.Rename) and context.changed:
-        _check_views(context, before, node)
+    if context.changed:
+        await _consequences(context, before, node)
     if gone := context.cascaded:
         context.note(f"drop cascades to {gone[0] if len(gone) == 1 else f'{len(gone)} other objects'}")
     catalog = context.catalog if context.changed else None

@@ -31,7 +31,7 @@ _KINDS = {"TABLE": TableDesc, "VIEW": ViewDesc, "SEQUENCE": SequenceDesc, "MATER
 async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
     """CREATE SCHEMA."""
     if node.role is not None:
-        _check_role(c, node.role)
+        check_role(c, node.role)
     name = node.name or node.role
     assert name is not None  # the grammar wants one of them
     c.needs("schemas", node.pos)
@@ -86,7 +86,7 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
     if node.kind == "SCHEMA":
         _rename_schema(c, node)
         return tag
-    if node.kind == "TYPE":
+    if node.kind in ("TYPE", "DOMAIN"):
         await _rename_type(c, node)
         return tag
     found = find_object(c, node.kind, node.name, if_exists=node.if_exists)
@@ -145,7 +145,7 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
     c.apply([msgspec.structs.replace(found, name=node.new)])
 
 
-def _check_role(c: DdlContext, role: str) -> None:
+def check_role(c: DdlContext, role: str) -> None:
     if role not in ("current_user", "session_user", "current_role") and c.catalog.role(role) is None:
         raise sql_error("42704", f'role "{role}" does not exist')
 
@@ -160,7 +160,7 @@ async def own(c: DdlContext, node: ast.Owner) -> str:
         c.info.database_id, schema_id_of(c.catalog, c.info, node.name), node.name.name
     ):
         find_object(c, node.kind, node.name, if_exists=node.if_exists)
-    _check_role(c, node.role)
+    check_role(c, node.role)
     return f"ALTER {node.kind}"
 
 

@@ -29,7 +29,7 @@ from txndb.sql.plan.scope import Scope, Statement
 _SELECT: Final = "SELECT "
 _QUOTED: Final = re.compile(r"'(?:[^']|'')*+'")
 _PART: Final = r'(?:[A-Za-z_\u0080-\U0010ffff][\w$]*|"(?:[^"]|"")+")'
-_DOTTED: Final = re.compile(rf"(?:{_PART}\s*\.\s*)*({_PART})")
+DOTTED_NAME: Final = re.compile(rf"(?:{_PART}\s*\.\s*)*({_PART})")
 """A name as it is written; its last part."""
 
 
@@ -162,7 +162,7 @@ def _renamed(text: str, old: str, new: str) -> str:
     (statement,) = parse(sql)
     places = sorted({found.pos for found in _references(statement) if found.parts[-1] == old}, reverse=True)
     for place in places:
-        found = _DOTTED.match(sql, place - 1)
+        found = DOTTED_NAME.match(sql, place - 1)
         if found is not None:
             sql = sql[: found.start(1)] + quote_identifier(new) + sql[found.end(1) :]
     return sql.removeprefix(_SELECT)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.descriptors import EnumLabel, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.descriptors import EnumLabel, TypeDesc
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.find import must_be_here
@@ -74,7 +74,7 @@ async def alter_enum(c: DdlContext, node: ast.AlterEnum) -> str:
     """ALTER TYPE … ADD VALUE, RENAME VALUE."""
     found = find_type_named(c, node.name)
     assert found is not None
-    if found.base_oid:
+    if found.base_oid or found.composite:
         raise sql_error("42809", f"{found.name} is not an enum")
     names = [label.name for label in found.labels]
     if node.old is not None:
@@ -114,37 +114,12 @@ def _with_label(found: TypeDesc, node: ast.AlterEnum) -> list[EnumLabel]:
 
 
 def drop_type(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
-    """DROP TYPE; CASCADE drops the columns too."""
+    """DROP TYPE; what depends on it is `dependents`' affair."""
     found = find_type_named(c, name, if_exists=node.if_exists)
     if found is None:
         return
     if node.kind == "DOMAIN" and not found.base_oid:
         raise sql_error("42809", f'"{found.name}" is not a domain')
-    oids = (found.oid, found.oid + 1)
-    users = [
-        (table, column)
-        for table in c.catalog.relations(c.info.database_id)
-        if isinstance(table, TableDesc | ViewDesc)
-        for column in table.columns
-        if column.type_oid in oids or column.domain_id == found.id
-    ]
-    if users and not node.cascade:
-        raise sql_error(
-            "2BP01",
-            f"cannot drop type {found.name} because other objects depend on it",
-            detail="\n".join(
-                f"column {column.name} of table {table.name} depends on type {found.name}"
-                for table, column in users
-            ),
-            hint="Use DROP ... CASCADE to drop the dependent objects too.",
-        )
-    if users:
-        raise sql_error(
-            "0A000",
-            "DROP TYPE … CASCADE with columns of the type is not supported",
-            hint="Drop the columns first.",
-            position=node.pos,
-        )
     c.apply([], [found.id])
 
 

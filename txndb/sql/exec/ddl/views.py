@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import TxndbError, sql_error
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc, rowid_name
+from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.exec.ddl.alterviews import check_view_options
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.find import must_be_here
 from txndb.sql.exec.ddl.schemas import find_object
 from txndb.sql.exec.ddl.temporary import schema_for
 from txndb.sql.exec.executable import Executable
+from txndb.sql.exec.table import column_type
 from txndb.sql.parse import ast, parse_one
 from txndb.sql.plan.bind_query import QueryBinder
 from txndb.sql.plan.physical import Plan
 from txndb.sql.plan.planner import plan_statement
 from txndb.sql.plan.scope import Scope, target_schema_id
 from txndb.sql.plan.views import bind_view, without_stars
-from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType
+from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, element_of
 
 
 def _columns(names: list[str], types: list[SqlType], given: tuple[str, ...], what: str) -> list[ColumnDesc]:
@@ -42,13 +48,13 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
         return await _create_materialized(c, node)
     must_be_here(c.info, node.name)
     c.needs("views", node.pos)
-    schema_id = target_schema_id(c.catalog, c.info, node.name)
     name = node.name.name
     st = c.statement()
     st.stars = {}
     plan, names = QueryBinder(st).bind_query(node.query, Scope())
     columns = _columns(names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
     text = without_stars(node.text, node.start, st.stars)
+    schema_id = await schema_for(c, node.name, _persistence(c, node, st.relations))
     old = c.catalog.relation(c.info.database_id, name, schema_id)
     if old is not None or c.catalog.name_taken(c.info.database_id, schema_id, name):
         if not node.or_replace:
@@ -67,10 +73,29 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
         tuple(st.relations),
         old.comment if old is not None else "",
     )
+    made = replace(made, options=node.options)
+    check_view_options(c, made)
+    if old is not None:
+        made = replace(made, columns=(*old.columns, *columns[len(old.columns) :]), triggers=old.triggers)
     if made.id in made.uses:
         raise sql_error("42P17", f'infinite recursion detected in rules for relation "{name}"')
     c.apply([made])
     return "CREATE VIEW"
+
+
+def _persistence(c: DdlContext, node: ast.CreateView, uses: Iterable[int]) -> str:
+    """A view of something temporary is temporary."""
+    if node.persistence == "UNLOGGED":
+        raise sql_error("42601", "views cannot be unlogged because they do not have storage")
+    own = c.catalog.schema(c.info.temporary, c.info.database_id) if c.info.temporary else None
+    if (
+        own
+        and node.persistence != "TEMPORARY"
+        and any(getattr(c.catalog.by_id(i), "schema_id", 0) == own.id for i in uses)
+    ):
+        c.note(f'view "{node.name.name}" will be a temporary view')
+        return "TEMPORARY"
+    return node.persistence
 
 
 def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
@@ -169,6 +194,10 @@ async def _make(
         return None
     output = _plan(c, query).output or ()
     columns = _columns([o.name for o in output], [o.type for o in output], given, what)
+    for column in columns:
+        if (element_of(type_ := column_type(column)) or type_).category == "P":
+            raise sql_error("42P16", f'column "{column.name}" has pseudo-type {type_}')
+    columns = [replace(column, fields=stored_fields(c.catalog, column.type_oid)) for column in columns]
     first = await allocate_ids(c.kv, 2)
     rowid = ColumnDesc(len(columns), rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
     primary = IndexDesc(first + 1, f"{name.name}_rowid", (rowid.position,), (False,), True)
@@ -195,7 +224,7 @@ async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
     schema = next(s.name for s in c.catalog.schemas(c.info.database_id) if s.id == table.schema_id)
     insert = ast.Insert(ast.Name((schema, table.name)), None, (), (), query)
     plan = _plan(c, insert)
-    x = c.x.with_params([None] * plan.outer_count)
+    x = c.x.with_params([*c.x.params, *[None] * plan.outer_count])
     x.catalog = c.catalog
     count, _ = await Executable(c.catalog, plan).run(x)
     return count

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from txndb.errors import LockTimeoutError, RetryError, sql_error
@@ -98,7 +99,9 @@ class Building:
 
     async def _step(self, block: Block) -> bool:
         c, filling = await self._open(block)
-        self._progress.rows_done, done = await filling.step(c, self._rows)
+        self._progress.rows_done, done = await c.env.routines.entered(
+            c.x, partial(filling.step, c, self._rows), None
+        )
         return done
 
     async def _open(self, block: Block) -> tuple[DdlContext, Filling]:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.exec.aftermath import settle
 from txndb.sql.exec.ddl.context import Outcome
 from txndb.sql.exec.ddl.find import find_table
 from txndb.sql.exec.ddl.garbage import collect_garbage
@@ -12,16 +15,29 @@ from txndb.sql.exec.ddl.run import run_ddl
 from txndb.sql.exec.ddl.spans import split_keys
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
+from txndb.sql.parse.routinetree import (
+    AlterComposite,
+    AlterDomain,
+    AlterRoutine,
+    AlterTrigger,
+    AlterView,
+    CreateComposite,
+    CreateRoutine,
+    CreateTrigger,
+    DropRoutine,
+    DropTrigger,
+)
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.session import Session
 from txndb.sql.session.utilities.building import Building, ddl_context
 from txndb.sql.session.utilities.options import must_know_options
 
 
 async def run_ddl_statement(
-    session: Session, node: ast.Statement, source: Source, _p: Any, block: Block | None
+    session: Session, node: ast.Statement, source: Source, params: Any, block: Block | None
 ) -> Result:
     """CREATE, DROP, ALTER, TRUNCATE."""
     if isinstance(node, ast.CreateTable | ast.CreateTableAs):
@@ -30,7 +46,7 @@ async def run_ddl_statement(
             session.temporary.on_commit[node.name.name] = node.on_commit
             session.transactions.before_commit = session.temporary.before_commit
     if block is not None:
-        return Result((await _ddl_in(session, node, source, block)).tag)
+        return Result((await _ddl_in(session, node, source, block, params)).tag)
     # An older user of what it changes may wound it with each renewal of its lease: all of that is one wait for a lock.
     wait_us = session.context.waits.lock_us or session.services.kv.limits.lock_wait_us
     outcome = await session.transactions.autocommit(
@@ -41,13 +57,23 @@ async def run_ddl_statement(
     return Result(outcome.tag)
 
 
-async def _ddl_in(session: Session, node: ast.Statement, source: Source, block: Block) -> Outcome:
-    outcome = await run_ddl(await ddl_context(session, block, WORDS.get(type(node), "DDL")), node)
+async def _ddl_in(
+    session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Any] = ()
+) -> Outcome:
+    context = partial(ddl_context, session, block, WORDS.get(type(node), "DDL"))
+    c, fired = await context(), None
+    if source.variables is not None and isinstance(node, ast.CreateTableAs):
+        c.variables, c.param_types, c.x.params = source.variables, source.param_types, params
+    if c.catalog.has_functions and isinstance(node, ast.Truncate):
+        fired, c = await before_truncate(c, node), await context()
+    outcome = await (run_with_functions if c.catalog.has_functions else run_ddl)(c, node)
     for severity, code, message in outcome.notices:
         session.notice(severity, code, message)
     if outcome.catalog is not None:
         block.set_catalog(outcome.catalog)
         block.garbage += outcome.garbage
+    if fired is not None:
+        await settle(fired)
     return outcome
 
 
@@ -71,6 +97,16 @@ WORDS: dict[type, str] = {
     ast.Comment: "COMMENT",
 }
 OBJECT_STATEMENTS = (
+    CreateRoutine,
+    AlterRoutine,
+    DropRoutine,
+    CreateTrigger,
+    AlterTrigger,
+    DropTrigger,
+    CreateComposite,
+    AlterComposite,
+    AlterDomain,
+    AlterView,
     ast.Reindex,
     ast.CreateDomain,
     ast.CreateEnum,

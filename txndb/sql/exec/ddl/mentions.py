@@ -1,0 +1,252 @@
+"""The SQL texts that the catalogue keeps, and what they name.
+
+Views, defaults, CHECKs and their like are kept as text. What one depends on is found by binding it; when that gets
+another name or schema, the text is written anew at the places that binding has noted.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, cast
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.sql.catalog.descriptors import (
+    PUBLIC_SCHEMA_ID,
+    Descriptor,
+    FunctionDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.names import find_stored_type
+from txndb.sql.catalog.rowtypes import as_fields
+from txndb.sql.catalog.signatures import qualified
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.exec.ddl.context import DdlContext
+from txndb.sql.exec.ddl.stored import DOTTED_NAME
+from txndb.sql.parse import ast, parse
+from txndb.sql.parse.walk import nodes_in, rebuilt
+from txndb.sql.plan.bind_dml import no_rows
+from txndb.sql.plan.bind_expr import ExprBinder
+from txndb.sql.plan.bind_query import QueryBinder
+from txndb.sql.plan.bodies import bind_when, plan_sql_body
+from txndb.sql.plan.domains import base_type
+from txndb.sql.plan.kept import parse_located
+from txndb.sql.plan.overloads import visible_functions
+from txndb.sql.plan.scope import Scope
+from txndb.sql.plan.views import query_of_view
+from txndb.sql.types.core import is_type_name
+from txndb.sql.types.functions.scalar import function_exists
+from txndb.sql.types.text.strings import quote_ident
+
+_SELECT: Final = len("SELECT ")
+Mention = tuple[int, ast.Node]
+
+
+class KeptText(NamedTuple):
+    """One of an object's: a field of the descriptor itself, or of its `part` in the tuple `parts`."""
+
+    owner: Any
+    field: str
+    parts: str = ""
+    part: Any = None
+
+    @property
+    def text(self) -> str:
+        return getattr(self.part or self.owner, self.field) or ""
+
+    def put(self, c: DdlContext, text: str | None) -> None:
+        """Change it in the object as that is now."""
+        owner: Any = c.catalog.by_id(self.owner.id)
+        if not self.parts:
+            c.apply([replace(owner, **{self.field: text})])
+            return
+        changes = {self.field: text} | ({"name": f"({text})"} if getattr(self.part, "hidden", False) else {})
+        parts = tuple(
+            replace(part, **changes) if part == self.part else part for part in getattr(owner, self.parts)
+        )
+        c.apply([replace(owner, **{self.parts: parts})])
+
+
+_OF_PARTS: Final = (
+    ("columns", "default"),
+    ("columns", "generated"),
+    ("checks", "expression"),
+    ("triggers", "when"),
+    ("arguments", "default"),
+)
+
+
+def kept_texts(owner: Descriptor) -> Iterator[KeptText]:
+    """All of one object's. The quoted body of a function is none: it depends on nothing."""
+    for field in ("query", "default", "body"):
+        if getattr(owner, field, None) and getattr(owner, "form", True):
+            yield KeptText(owner, field)
+    for parts, field in _OF_PARTS:
+        yield from (
+            KeptText(owner, field, parts, part) for part in getattr(owner, parts, ()) if getattr(part, field)
+        )
+
+
+def texts_with(c: DdlContext, catalog: Catalog, names: Iterable[str]) -> list[KeptText]:
+    """Those of the database in which one of these names occurs."""
+    pattern = re.compile("|".join(re.escape(name.replace('"', '""')) for name in names), re.IGNORECASE)
+    owners = [d for d in catalog.descriptors.values() if getattr(d, "database_id", 0) == c.info.database_id]
+    return [kept for owner in owners for kept in kept_texts(owner) if pattern.search(kept.text)]
+
+
+def bound_mentions(c: DdlContext, catalog: Catalog, kept: KeptText) -> list[Mention]:
+    """What a text names in that catalogue, and where; raises if it means nothing there."""
+    st, owner = c.statement(catalog.noting(None)), kept.owner
+    st.mentions, st.variables = [], None
+    whole = kept.field in ("query", "body")
+    st.info = replace(st.info, search_path=owner.search_path if whole else ("public", *st.info.search_path))
+    if kept.field == "query":
+        QueryBinder(st).bind_query(query_of_view(kept.text), Scope())
+    elif kept.field == "body":
+        plan_sql_body(st, owner)
+    elif kept.field == "when":
+        bind_when(st, owner, parse_located(kept.text))
+    else:
+        fields = (
+            (("value", base_type(owner)),)
+            if isinstance(owner, TypeDesc)
+            else as_fields(getattr(owner, "columns", ()))
+        )
+        scope = Scope()
+        scope.add_table("", [name for name, _ in fields], [st.new_col(type_, name) for name, type_ in fields])
+        ExprBinder(st, scope, no_rows).bind(rebuilt(parse_located(kept.text), _unqualified))
+    return [(found, replace(node, pos=node.pos - (0 if whole else _SELECT))) for found, node in st.mentions]
+
+
+def mentions_in(c: DdlContext, catalog: Catalog, kept: KeptText) -> list[Mention]:
+    """The same; a text that means nothing names nothing, and so keeps nobody from mending the schema."""
+    try:
+        return bound_mentions(c, catalog, kept)
+    except (SqlError, FeatureNotSupportedError):
+        return []
+
+
+def _unqualified(node: ast.Node) -> ast.Node:
+    return replace(node, parts=node.parts[-1:]) if isinstance(node, ast.ColumnRef) else node
+
+
+def _spliced(text: str, names: Mapping[int, str], aliases: Mapping[int, str]) -> str:
+    """The text with other names at these positions, some of them with an alias behind."""
+    for position in sorted(names, reverse=True):
+        found = DOTTED_NAME.match(text, position - 1)
+        if found is not None:
+            alias = f" AS {quote_ident(aliases[position])}" if position in aliases else ""
+            text = text[: found.start()] + names[position] + alias + text[found.end() :]
+    return text
+
+
+# --- names that change
+
+
+def follow_renames(c: DdlContext, before: Catalog) -> None:
+    """Make the texts name what they named in `before`."""
+    old, new = before.noting(None), c.catalog.noting(None)
+    moved: set[int] = set()
+    columns: dict[tuple[int, str], str] = {}
+    for was in old.descriptors.values():
+        now: Any = new.by_id(was.id)
+        if now is not None and isinstance(was, TableDesc | ViewDesc | TypeDesc | FunctionDesc):
+            if was.name != now.name or old.by_id(was.schema_id) != new.by_id(now.schema_id):
+                moved.add(was.id)
+            if now is not was and isinstance(was, TableDesc | ViewDesc):
+                names = {column.position: column.name for column in now.columns if not column.hidden}
+                columns |= {
+                    (was.id, k.name): names[k.position]
+                    for k in was.columns
+                    if names.get(k.position, k.name) != k.name
+                }
+    if moved or columns:
+        sought = [old.descriptors[found].name for found in (*moved, *(found for found, _ in columns))]
+        for kept in texts_with(c, old, [*sought, *(name for _, name in columns)]):
+            _follow(c, kept, mentions_in(c, old, kept), moved, columns)
+
+
+def _follow(
+    c: DdlContext,
+    kept: KeptText,
+    mentions: list[Mention],
+    moved: set[int],
+    columns: dict[tuple[int, str], str],
+) -> None:
+    named = {found for found, _ in mentions}
+    if named.isdisjoint({*moved, *(found for found, _ in columns)}):
+        return
+    names: dict[int, str] = {}
+    for found, node in mentions:
+        if isinstance(node, ast.ColumnRef):
+            table, column = node.parts
+            if (found, column) in columns or column in columns.values():
+                names[node.pos] = f"{quote_ident(table)}.{quote_ident(columns.get((found, column), column))}"
+        elif found in moved:
+            names[node.pos] = qualified(c.catalog, cast(TableDesc, c.catalog.by_id(found)))
+    tree = tuple(parse(kept.text)) if kept.field in ("query", "body") else ()
+    kept.put(c, _spliced(kept.text, names, dict(_implied_aliases(tree))))
+    now = [one for one in kept_texts(c.catalog.descriptors[kept.owner.id]) if one.field == kept.field]
+    by_name = bool(columns) and any(isinstance(node, ast.Join) and node.natural for node in nodes_in(tree))
+    if tree and (by_name or named != {found for found, _ in mentions_in(c, c.catalog, now[0])}):
+        raise FeatureNotSupportedError(
+            f'the definition of "{kept.owner.name}" cannot follow this renaming', position=1
+        )
+
+
+def _implied_aliases(tree: object) -> Iterator[tuple[int, str]]:
+    """The names that tables and output columns have without AS, which they keep."""
+    for node in nodes_in(tree):
+        match node:
+            case ast.TableRef(name=name, alias=None):
+                yield name.pos, name.name
+            case ast.Target(expr=ast.ColumnRef() as column, alias=None):
+                yield column.pos, column.parts[-1]
+
+
+def must_keep_meaning(c: DdlContext, before: Catalog, name: str) -> None:
+    """0A000 if a function of that name, as it is now, would be called by a text that has called another one."""
+    for kept in texts_with(c, before, [name]):
+        was, now = ([found for found, _ in mentions_in(c, catalog, kept)] for catalog in (before, c.catalog))
+        if was != now and c.catalog.descriptors.get(kept.owner.id) is kept.owner:
+            message = f'function "{name}" would change what the definition of "{kept.owner.name}" calls'
+            raise FeatureNotSupportedError(message, position=1)
+
+
+# --- new texts
+
+
+def with_schemas(c: DdlContext, statement: ast.Statement) -> ast.Statement:
+    """A definition whose expressions name the schemas of their functions and types (`Statement.schemas_of`)."""
+    if set(c.info.search_path) <= {"public", c.info.temporary}:
+        return statement
+    st = c.statement()
+
+    def schema_of(node: ast.Node) -> tuple[str, ...]:
+        found: FunctionDesc | TypeDesc | None = None
+        if isinstance(node, ast.FunctionCall) and len(node.name) == 1 and not function_exists(node.name[0]):
+            found = next((function for _, function in visible_functions(st, node.name)), None)
+        elif isinstance(node, ast.TypeName) and len(node.parts) == 1 and not is_type_name(node.name):
+            found = find_stored_type(CatalogContext(c.catalog, c.info), node.parts)
+        if found is None or found.schema_id == PUBLIC_SCHEMA_ID:
+            return ()
+        return c.catalog.descriptors[found.schema_id].name, found.name
+
+    def change(node: ast.Node) -> ast.Node:
+        if isinstance(node, ast.Check) and node.text:
+            inside = {
+                n.pos - _SELECT: schema_of(n) for n in nodes_in(parse_located(node.text)) if schema_of(n)
+            }
+            names = {position: ".".join(map(quote_ident, parts)) for position, parts in inside.items()}
+            return replace(node, text=_spliced(node.text, names, {}))
+        parts = schema_of(node)
+        return (
+            replace(node, **{"parts" if isinstance(node, ast.TypeName) else "name": parts}) if parts else node
+        )
+
+    return rebuilt(statement, change)
