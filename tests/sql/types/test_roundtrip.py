@@ -26,6 +26,8 @@ from txndb.sql.types import (
     text_encoder,
     type_by_oid,
 )
+from txndb.sql.types.binio import binary_decoder, binary_encoder
+from txndb.sql.types.core import type_by_oid
 from txndb.sql.types.datetime.calendar import DATE_END, DATE_MIN, TIMESTAMP_END, TIMESTAMP_MIN
 from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.textio import to_single
@@ -195,3 +197,8 @@ def test_float4_texts_are_the_shortest_that_read_back() -> None:
         assert len(text) <= 15
 
     check()
+
+
+def test_the_empty_char_comes_back_in_binary() -> None:
+    char = type_by_oid(18)
+    assert binary_decoder(char)(binary_encoder(char)("")) == ""

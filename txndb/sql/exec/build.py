@@ -289,6 +289,7 @@ class Builder:
             again=node.again,
             first=None if node.first is None else self.param_count + node.first - OUTER_PARAM,
             keyed=keyed,
+            may_fail=node.may_fail,
         )
 
     def _claimed(self, node: ph.ClaimedRows) -> ops.Operator:

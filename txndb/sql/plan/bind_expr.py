@@ -17,6 +17,7 @@ from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import WithPart
 from txndb.sql.plan import functions as fns
+from txndb.sql.plan.argumentnames import by_position
 from txndb.sql.plan.calls import bind_routine
 from txndb.sql.plan.coerce import (
     coerce,
@@ -295,7 +296,9 @@ class ExprBinder:
 
     def _bool_op(self, node: ast.BoolOp) -> Bound:
         args = (self.bind_condition(a, node.op) for a in node.args)
-        return And(BOOL, tuple(args)) if node.op == "AND" else self._lazily(lambda: Or(BOOL, tuple(args)))
+        if node.op == "AND" and self.clause in ("WHERE", "JOIN conditions"):
+            return And(BOOL, tuple(args))  # the planner puts the other conditions before the subqueries
+        return self._lazily(lambda: (And if node.op == "AND" else Or)(BOOL, tuple(args)))
 
     def _not(self, node: ast.Not) -> Bound:
         return Not(BOOL, self.bind_condition(node.arg, "NOT"))
@@ -586,6 +589,7 @@ class ExprBinder:
             if isinstance(own, SetCall):
                 self._must_allow_sets(node)
             return own
+        node = by_position(node)
         if node.within and node.over is None and name in HYPOTHETICAL:
             return self.bind(as_counts(node))
         if node.within and name not in (*ORDERED_SETS, *HYPOTHETICAL):

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
@@ -23,6 +23,7 @@ from txndb.sql.plan.expr import (
     Col,
     Const,
     Frame,
+    MakeArray,
     Param,
     WindowCall,
     columns_of,
@@ -35,6 +36,7 @@ from txndb.sql.plan.expr import (
 from txndb.sql.plan.fields import all_fields
 from txndb.sql.plan.grouping import group
 from txndb.sql.plan.groupingsets import grouping_sets, keys_of
+from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import (
     ClaimRows,
     Distinct,
@@ -56,7 +58,7 @@ from txndb.sql.plan.sets import add_sets, contains_set
 from txndb.sql.plan.subqueries import Beforehand, columns_read
 from txndb.sql.plan.views import star_text
 from txndb.sql.plan.windows import add_windows, named_windows
-from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType
+from txndb.sql.types.core import INT8, RECORD, TEXT, UNKNOWN, SqlType
 
 
 class _Target(msgspec.Struct):
@@ -184,14 +186,17 @@ class QueryBinder:
         names = [f"column{i + 1}" for i in range(width)]
         cols = tuple(self.st.new_col(e.type, n) for e, n in zip(rows[0], names, strict=True))
         if exprs.applies:
-            return self._values_with_subqueries(exprs, rows, cols, body), names
+            return self._values_with_subqueries(exprs, rows, cols), names
         return ValuesRows(cols, tuple(tuple(r) for r in rows)), names
 
     def _values_with_subqueries(
-        self, exprs: ExprBinder, rows: list[list[Bound]], cols: tuple[Col, ...], body: ast.Values
+        self, exprs: ExprBinder, rows: list[list[Bound]], cols: tuple[Col, ...]
     ) -> Logical:
         if len(rows) > 1:
-            raise FeatureNotSupportedError("subqueries in VALUES of several rows", position=body.pos)
+            cells = MakeArray(RECORD, tuple(MakeArray(RECORD, tuple(row)) for row in rows))
+            return ValuesRows(
+                cols, tuple(row.children() for row in inlined(self.st, exprs.applies, cells).children())
+            )
         plan = exprs.take_applies(ValuesRows((), ((),)))
         return Project(cols, plan, tuple(rows[0]))
 

@@ -423,6 +423,7 @@ def _apply(node: lo.Apply, want: Want) -> Physical:
         subplan=subplan,
         kind=node.kind,
         outer=node.outer,
+        may_fail=node.may_fail,
         again=bool(node.outer) and lo.is_volatile_plan(node.subplan),
         first=node.param if node.first else None,
         keyed=_keyed(node, subplan) if node.kind in ("exists", "set") and node.outer else None,

@@ -12,6 +12,7 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql import types
 from txndb.sql.parse import ast
+from txndb.sql.plan.argumentnames import by_position
 from txndb.sql.plan.coerce import coerce, common_type, resolve_type_name, type_display
 from txndb.sql.plan.expr import Aggregate, Bound, Call, Const, InList, Untyped, columns_of
 from txndb.sql.plan.scope import Statement
@@ -309,7 +310,7 @@ def lockstep_calls(call: ast.FunctionCall, beside: tuple[ast.FunctionCall, ...])
     """The functions of a FROM item; `unnest(a, b)` is two."""
     if call.name[-1] == "unnest" and len(call.args) > 1:
         return [msgspec.structs.replace(call, args=(arg,)) for arg in call.args]
-    return [call, *beside]
+    return [by_position(one) for one in (call, *beside)]
 
 
 Results = list[tuple[SqlType, str]]

@@ -260,6 +260,7 @@ class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
     first: int | None = None
     """The parameter that gets its value before the input runs."""
     keyed: Keyed | None = None
+    may_fail: bool = False
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.input, self.subplan)

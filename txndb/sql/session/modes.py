@@ -24,7 +24,14 @@ async def open_block(
 ) -> None:
     """BEGIN where there is no transaction."""
     transactions.current = _new_block(transactions, modes, params)
+    _note_deferrable(transactions, modes.deferrable)
     await _bind_past(transactions.current)
+
+
+def _note_deferrable(transactions: Transactions, deferrable: bool | None) -> None:
+    """For SHOW only: every snapshot is safe at once."""
+    if deferrable is not None:
+        transactions.context.settings.set_for("transaction_deferrable", str(deferrable), local=True)
 
 
 def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: Sequence[object]) -> Block:
@@ -53,6 +60,7 @@ async def set_modes(
     transactions: Transactions, block: Block, modes: ast.TransactionModes, params: Sequence[object]
 ) -> None:
     """Give the current transaction, `block`, other modes where PostgreSQL does."""
+    _note_deferrable(transactions, modes.deferrable)
     level = block.isolation
     if modes.isolation is not None:
         block.set_isolation(modes.isolation)
@@ -88,3 +96,5 @@ async def set_parameter(
         await set_modes(transactions, block, ast.TransactionModes(read_only=checked == "on"), ())
     elif name == "transaction_isolation":
         await set_modes(transactions, block, ast.TransactionModes(isolation=checked), ())
+    else:
+        _note_deferrable(transactions, checked == "on")

@@ -34,6 +34,8 @@ class FunctionParameters:
             block = self._transactions.current
             asked = block.isolation if block is not None else ""
             return asked or context.settings.get("default_transaction_isolation")
+        if key == "transaction_deferrable":
+            return context.settings.values.get(key) or context.settings.get(f"default_{key}")
         return context.settings.show(name)
 
     def described(self) -> list[tuple[str, str, str, bool]]:

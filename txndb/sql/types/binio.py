@@ -276,6 +276,9 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
         return partial(_decode_record, sql_type.oid, ctx)
     if sql_type.category == "E":
         return text_decoder(sql_type, ctx)
+    if sql_type.oid == 18:
+        as_text = text_decoder(sql_type, ctx)
+        return lambda data: "" if data == b"\0" else as_text(data)
     found = _DECODERS.get(sql_type.oid)
     if found is not None:
         return found

@@ -25,6 +25,7 @@ from txndb.sql.catalog.pgcatalog.objects import (
     index_column,
     index_definition,
     indexes_of,
+    parenthesised,
     without_parentheses,
 )
 from txndb.sql.catalog.pgcatalog.privileges import privilege_functions
@@ -164,7 +165,8 @@ def _index_part(context: CatalogContext, oid: int, column: int, pretty: bool) ->
     if column == 0:
         schema = relations_by_oid(context)[oid][0]
         return index_definition(table, index, "" if pretty and table_is_visible(context, oid) else schema)
-    return index_column(table, index, column - 1) if 0 < column <= len(index.columns) else ""
+    text = index_column(table, index, column - 1) if 0 < column <= len(index.columns + index.include) else ""
+    return parenthesised(text) if pretty and text.startswith("(") else text
 
 
 def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:

@@ -33,6 +33,7 @@ from txndb.sql.catalog.pgcatalog.builtin import (
     read_types,
 )
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.parse.tokens import tokenize
 from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
 
@@ -115,7 +116,7 @@ def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, A
     }
 
 
-def is_temporary(view: View, table: TableDesc) -> bool:
+def is_temporary(view: View, table: Relation) -> bool:
     """Whether it is a session's."""
     schema = view.catalog.by_id(table.schema_id)
     return isinstance(schema, SchemaDesc) and schema.name.startswith("pg_temp_")
@@ -149,11 +150,16 @@ def pg_class(view: View) -> Iterator[Row]:
                 "relnatts": len(index.columns),
             }
     for sequence in view.catalog.sequences(view.info.database_id):
-        yield {**_stored_class(sequence.id, sequence.name, sequence.schema_id, "S"), "relnatts": 3}
+        yield {
+            **_stored_class(sequence.id, sequence.name, sequence.schema_id, "S"),
+            "relnatts": 3,
+            "relpersistence": "t" if is_temporary(view, sequence) else "p",
+        }
     for found in view.catalog.views(view.info.database_id):
         yield {
             **_stored_class(found.id, found.name, found.schema_id, "v"),
             "relfilenode": 0,
+            "relpersistence": "t" if is_temporary(view, found) else "p",
             "relnatts": len(found.columns),
             "relhasrules": True,
         }
@@ -357,7 +363,7 @@ def _nulls(index: IndexDesc, at: int) -> str:
 
 def index_column(table: TableDesc, index: IndexDesc, at: int) -> str:
     """The quoted name of an index's column, or its expression."""
-    column = table.column_at(index.columns[at])
+    column = table.column_at((*index.columns, *index.include)[at])
     if column.generated is None or not column.hidden:
         return quote_identifier(column.name)
     return column.generated if _CALL.match(column.generated) else f"({column.generated})"

@@ -19,7 +19,7 @@ from txndb.errors import (
     sql_error,
 )
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, TableDesc
+from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.exec.aftermath import settle
 from txndb.sql.exec.codegen import Batch, Codegen, batch_project
 from txndb.sql.exec.ddl.find import find_table, maybe_table
@@ -65,7 +65,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
     try:
         used.write_txn("COPY FROM")
         info = session.context.info
-        catalog = await used.catalog_for((info.database_id, PUBLIC_SCHEMA_ID, node.table.name))
+        catalog = await used.noting_catalog()
         table = find_table(catalog, info, node.table)
         names = _copied_columns(table, node)
         row = tuple(ast.Param(index=i) for i in range(1, len(names) + 1))

@@ -125,6 +125,10 @@ async def set_transaction(
         if node.modes.read_only is not None:
             value = "on" if node.modes.read_only else "off"
             session.context.settings.set_for("default_transaction_read_only", value, local=False)
+        if node.modes.deferrable is not None:
+            session.context.settings.set_for(
+                "default_transaction_deferrable", str(node.modes.deferrable), local=False
+            )
         if node.modes.isolation is not None:
             session.context.settings.set_for(
                 "default_transaction_isolation", node.modes.isolation, local=False

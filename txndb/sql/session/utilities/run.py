@@ -27,7 +27,7 @@ from txndb.sql.session.utilities.control import (
     set_transaction,
 )
 from txndb.sql.session.utilities.ddl import OBJECT_STATEMENTS, WORDS, alter, run_ddl_statement, vacuum
-from txndb.sql.session.utilities.explain import explain_statement
+from txndb.sql.session.utilities.explain import explain_columns, explain_statement
 from txndb.sql.session.utilities.grants import grant
 from txndb.sql.session.utilities.lock import lock_tables
 from txndb.sql.session.utilities.named import (
@@ -87,7 +87,7 @@ class UtilityStatements:
             case ast.ShowParameter():
                 return text_columns(display_name(node.name))
             case ast.Explain():
-                return text_columns("QUERY PLAN")
+                return explain_columns(node)
             case ast.ShowRanges():
                 return RANGES_COLUMNS
             case ast.ShowObjects():
