@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -55,7 +56,7 @@ def test_values_outlive_the_engine_in_a_directory(tmp_path: Path) -> None:
         "moods": ["so so"],
         "ages": postgresql.Range(1, 5),
     }
-    engine = sa.create_engine(f"txndb:///{tmp_path}/bank.db")
+    engine = sa.create_engine(f"txndb:///{tmp_path}/bank.db", json_deserializer=json.loads)
     Base.metadata.create_all(engine)
     run_transaction(orm.sessionmaker(engine), lambda session: session.add(Account(**values)))
     engine.dispose()

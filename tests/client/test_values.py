@@ -242,3 +242,7 @@ def test_a_prepared_statement_follows_its_own_connections_alter(database: Connec
         connection.execute("SELECT * FROM everything WHERE a = %s", (1,))
     connection.execute("ALTER TABLE everything ADD b INT")
     assert connection.execute("SELECT * FROM everything WHERE a = %s", (1,)).fetchall() == [(1, None)]
+    connection.execute("SELECT * FROM everything WHERE a = %s", (1,))
+    connection.rollback()
+    connection.execute("CREATE TABLE everything (a INT)")
+    assert connection.execute("SELECT * FROM everything WHERE a = %s", (1,)).fetchall() == []

@@ -39,7 +39,7 @@ BATCH_ROWS: Final = 256
 """Rows of `executemany` sent between two reads; their answers must fit the socket's buffers."""
 
 _STALE: Final = frozenset(("26000", "0A000"))
-_RESHAPES: Final = ("ALTER", "DROP")
+_RESHAPES: Final = ("ALTER", "CREATE", "DROP")
 
 
 class Manner(msgspec.Struct, frozen=True):

@@ -70,6 +70,7 @@ class TxndbDialect(PGDialect):
     supports_sane_multi_rowcount = True
     supports_native_decimal = True
     supports_native_json_deserialization = True
+    dialect_injects_custom_json_deserializer = True
     returns_native_bytes = True
 
     def __init__(self, **options: Any) -> None:

@@ -26,8 +26,6 @@ from txndb.sql.types import (
     text_encoder,
     type_by_oid,
 )
-from txndb.sql.types.binio import binary_decoder, binary_encoder
-from txndb.sql.types.core import type_by_oid
 from txndb.sql.types.datetime.calendar import DATE_END, DATE_MIN, TIMESTAMP_END, TIMESTAMP_MIN
 from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.textio import to_single

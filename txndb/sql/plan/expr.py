@@ -502,6 +502,15 @@ def conjuncts(expr: Bound | None) -> list[Bound]:
     return [expr]
 
 
+class Failure(msgspec.Struct, frozen=True):
+    """The result of a subquery that has failed. Unlike the error it can go to a scratch file with its row."""
+
+    code: str
+    message: str
+    detail: str
+    hint: str
+
+
 class MemberSet:
     """The result of a subquery in IN or = ANY: hashed non-NULL members, and whether NULL was among them."""
 

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Col, Param, columns_of, transform
+from txndb.sql.plan.expr import Bound, Call, Col, Failure, Param, columns_of, transform
 from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, ValuesRows, is_volatile_plan
 from txndb.sql.plan.scope import Scope, Statement
@@ -59,8 +59,8 @@ def reached(column: Col) -> Bound:
 
 
 def _raise_if_failed(value: Any) -> Any:
-    if isinstance(value, SqlError):
-        raise value
+    if isinstance(value, Failure):
+        raise sql_error(value.code, value.message, detail=value.detail, hint=value.hint)
     return value
 
 

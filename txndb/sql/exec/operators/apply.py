@@ -12,7 +12,7 @@ from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.memory import Hold
 from txndb.sql.exec.operators.base import Operator, Rows
 from txndb.sql.exec.sizes import rows_bytes
-from txndb.sql.plan.expr import MemberSet
+from txndb.sql.plan.expr import Failure, MemberSet
 
 RUNS_WITHOUT_INDEX: Final = 1
 RUNS_BY_INDEX: Final = 1000
@@ -155,7 +155,7 @@ class Apply(Operator):
                 except SqlError as error:
                     if not (self.may_fail and _comes_of_data(error)):
                         raise
-                    value = memo[token] = error.with_traceback(None)
+                    value = memo[token] = Failure(error.code, error.message, error.detail, error.hint)
                 await x.give_way(1)
             if not lateral:
                 out.append((*row, value))
