@@ -38,7 +38,9 @@ class Statement(msgspec.Struct, frozen=True):
         """Whether it can be sent in a mode: parameters need the extended protocol, several statements the simple."""
         if mode == "simple":
             return not self.params
-        return re.search(r";\s*\S", re.sub(r"'[^']*'", "", self.sql)) is None
+        return (
+            re.search(r";\s*\S", re.sub(r"(?s)'[^']*'|\$\$.*?\$\$|BEGIN ATOMIC.*END", "", self.sql)) is None
+        )
 
 
 class Column(msgspec.Struct, frozen=True):
@@ -105,7 +107,10 @@ def _unescape(data: str) -> str:
 _IN_PUBLIC = b"namespace = 'public'::regnamespace"
 _LEFT = {
     b"SEQUENCE": b"SELECT quote_ident(relname) FROM pg_class WHERE relkind = 'S' AND rel" + _IN_PUBLIC,
-    b"TYPE": b"SELECT quote_ident(typname) FROM pg_type WHERE typtype = 'e' AND typ" + _IN_PUBLIC,
+    b"VIEW": b"SELECT quote_ident(relname) FROM pg_class WHERE relkind = 'v' AND rel" + _IN_PUBLIC,
+    b"ROUTINE": b"SELECT oid::regprocedure FROM pg_proc WHERE pro" + _IN_PUBLIC,
+    b"TYPE": b"SELECT quote_ident(typname) FROM pg_type WHERE typtype IN ('e', 'c', 'd') AND typ"
+    + _IN_PUBLIC,
 }
 """What a section may leave beside tables."""
 
@@ -136,7 +141,7 @@ class Client:
         for kind, query in _LEFT.items():
             others = self.connection.exec_(query)
             for i in range(others.ntuples):
-                self.connection.exec_(b"DROP %s %s" % (kind, others.get_value(i, 0) or b""))
+                self.connection.exec_(b"DROP %s %s CASCADE" % (kind, others.get_value(i, 0) or b""))
 
     def run(self, statement: Statement, mode: str) -> Outcome:
         """Send one statement; all it answers."""

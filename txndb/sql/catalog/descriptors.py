@@ -259,6 +259,8 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
     comment: str = ""
     options: tuple[tuple[str, str], ...] = ()
     """`check_option` and others of WITH (…)."""
+    writable: tuple[int, ...] = ()
+    """For the information schema: the columns that could be assigned, without a trigger, when it was made."""
     triggers: tuple[TriggerDesc, ...] = ()
 
 

@@ -6,8 +6,16 @@ import re
 from collections.abc import Sequence
 
 from txndb.errors import SqlError, sql_error
-from txndb.sql.catalog.descriptors import SchemaDesc, SequenceDesc, TableDesc, TypeDesc, ViewDesc
-from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type
+from txndb.sql.catalog.descriptors import (
+    FunctionDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.rowtypes import Fields, as_fields, attributes_of, find_row_type, schemas_for
+from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.types.core import USER_TYPES, find_type, format_type, lookup_type, type_owner
 from txndb.sql.types.text.strings import quote_ident
@@ -92,10 +100,31 @@ class CatalogNames:
                 if role is None:
                     raise sql_error("42704", f'role "{name}" does not exist')
                 return role.id
+            case "regproc" | "regprocedure" if stored := self._functions(name):
+                if len(stored) > 1 and kind == "regproc":
+                    raise sql_error("42725", f'more than one function named "{name}"')
+                return stored[0].id
         source = self.context.virtual.names if self.context.virtual is not None else None
         if source is not None:
             return int(source.oid_of(kind, name))
         raise self._no_function(name)
+
+    def _functions(self, text: str) -> list[FunctionDesc]:
+        """The users' functions of a name, and of the types in parentheses if there are any."""
+        catalog, info = self.context.catalog, self.context.info
+        name, typed, rest = text.partition("(")
+        parts = split_name(name)
+        schemas = [s.id for one in schemas_for(info, parts) if (s := catalog.schema(one, info.database_id))]
+        found = [
+            f
+            for schema in schemas
+            for f in catalog.overloads(info.database_id, parts[-1])
+            if f.schema_id == schema
+        ]
+        if not (found and typed):
+            return found
+        oids = [self._type(one.strip()) for one in rest.rstrip().removesuffix(")").split(",") if one.strip()]
+        return [f for f in found if [argument_oid(catalog, a) for a in f.inputs] == oids]
 
     def _type(self, text: str) -> int:
         try:

@@ -12,9 +12,9 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.types.core import USER_TYPES, format_type, type_owner
+from txndb.sql.types.text.strings import quote_ident
 
 
 def qualified(
@@ -22,8 +22,8 @@ def qualified(
 ) -> str:
     """An object's name, with its schema unless that is on the path."""
     schema = catalog.by_id(found.schema_id)
-    name = quote_identifier(found.name)
-    return name if schema is None or schema.name in path else f"{quote_identifier(schema.name)}.{name}"
+    name = quote_ident(found.name)
+    return name if schema is None or schema.name in path else f"{quote_ident(schema.name)}.{name}"
 
 
 def argument_oid(catalog: Catalog, argument: ArgumentDesc | ColumnDesc) -> int:

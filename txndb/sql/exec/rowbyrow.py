@@ -251,7 +251,12 @@ class ChangeRowByRow:
             with watching(x) as since:
                 await self._take(Changing(self.target, x, since, self._events, self._assigned), rows)
 
-        await x.env.routines.entered(x, work, (self.target.codec.table.id,))
+        routines = x.env.routines
+        routines.trigger_depth += 1  # in PostgreSQL the action is a trigger itself
+        try:
+            await routines.entered(x, work, (self.target.codec.table.id,))
+        finally:
+            routines.trigger_depth -= 1
 
     async def _take(self, run: Changing, rows: Rows) -> DmlResult:
         x = run.x

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions_ddl import Attribute, DdlActions, deferral_of
+from txndb.sql.parse.actions_expr import unsupported
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
@@ -248,6 +249,9 @@ class RoutineActions(DdlActions):
             or_replace=bool(or_replace),
             constraint=constraint is not None,
         )
+
+    def unsupported_trigger_from(self, pos: int, *_: object) -> NoReturn:
+        unsupported("FROM of a constraint trigger is", pos)
 
     def trigger_event(self, pos: int, word: Token, columns: list[str] | None = None) -> tuple[str, list[str]]:
         return word.kind, columns or []

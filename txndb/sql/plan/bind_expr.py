@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import WithPart
 from txndb.sql.plan import functions as fns
@@ -57,6 +57,7 @@ from txndb.sql.plan.fields import all_fields, named_field, row_null_test, type_o
 from txndb.sql.plan.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, SortItem
+from txndb.sql.plan.overloads import visible_functions
 from txndb.sql.plan.rowqueries import RowQuery
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.sets import call_of
@@ -66,6 +67,7 @@ from txndb.sql.plan.windows import Windows, bind_call, is_window_function
 from txndb.sql.types.core import (
     BOOL,
     INT4,
+    ROW_TYPES,
     TEXT,
     UNKNOWN,
     SqlType,
@@ -166,6 +168,21 @@ class ExprBinder:
     # --- names
 
     def _column(self, node: ast.ColumnRef) -> Bound:
+        try:
+            return self._named_value(node)
+        except SqlError as error:
+            return self._computed_field(error, replace(node, parts=node.parts[:-1]), node.parts[-1])
+
+    def _computed_field(self, error: SqlError, row: ast.Expr, name: str) -> Bound:
+        """`row.name` is `name(row)` where there is no such field; `error` if there is no such function either."""
+        functions = (
+            visible_functions(self.st, (name,)) if error.code == "42703" and row != ast.ColumnRef(()) else []
+        )
+        if not any(f.inputs and f.inputs[0].type_oid >= ROW_TYPES for _, f in functions):
+            raise error
+        return self.bind(ast.FunctionCall((name,), (row,), pos=row.pos))
+
+    def _named_value(self, node: ast.ColumnRef) -> Bound:
         found: Bound
         if (
             self.st.variables is not None and node.pos
@@ -198,7 +215,11 @@ class ExprBinder:
             except TxndbError as error:
                 if error.code != "42P01":
                     raise
-        return named_field(self.st, self.bind(base), node.field, base.pos)
+        row = self.bind(base)
+        try:
+            return named_field(self.st, row, node.field, base.pos)
+        except SqlError as error:
+            return self._computed_field(error, base, node.field)
 
     def _with_part(self, node: WithPart) -> Bound:
         old = self.bind(root_of(node.target))

@@ -55,7 +55,7 @@ class ChangeTarget:
                 found = st.find_relation(self._only_relation(found).name)
         self.instead = found if isinstance(found, ViewDesc) else None
         if isinstance(found, ViewDesc):
-            self.table = _as_table(found)
+            self.table = view_as_table(found)
         elif not self.views:
             self.table = st.find_table(name)
         elif isinstance(found, TableDesc) and not found.query:
@@ -163,7 +163,8 @@ def has_instead(view: ViewDesc, event: str) -> bool:
     return any(trigger.timing == "INSTEAD" and event in trigger.events for trigger in view.triggers)
 
 
-def _as_table(view: ViewDesc) -> TableDesc:
+def view_as_table(view: ViewDesc) -> TableDesc:
+    """What stands for a view with INSTEAD OF triggers."""
     key = ColumnDesc(len(view.columns), "", INT4.oid, hidden=True, generated="0")
     primary = IndexDesc(view.id, view.name, (key.position,), (False,))
     columns = (*view.columns, key)

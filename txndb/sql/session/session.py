@@ -117,7 +117,10 @@ class Session:
     def notice(self, severity: str, sqlstate: str, message: str, hint: str = "", detail: str = "") -> None:
         """Tell the client something beside the result, if it wants to hear of that kind."""
         wanted = self.context.settings.get("client_min_messages")
-        if severity != "INFO" and MESSAGE_LEVELS[severity.lower()] < MESSAGE_LEVELS[wanted]:
+        if (
+            severity != "INFO"
+            and MESSAGE_LEVELS[severity.lower().replace("debug", "debug1")] < MESSAGE_LEVELS[wanted]
+        ):
             return
         self.notices.append(Notice(severity, sqlstate, message, detail, hint))
 

@@ -24,6 +24,8 @@ from txndb.sql.catalog.pgcatalog.builtin import Builtins, Function
 from txndb.sql.catalog.pgcatalog.functions import catalog_functions, function_functions
 from txndb.sql.catalog.pgcatalog.names import BuiltinNames
 from txndb.sql.catalog.pgcatalog.relations import Maker, read_relations, virtual_table
+from txndb.sql.catalog.pgcatalog.routines import info_parameters, info_routines, knowing_stored, stored_procs
+from txndb.sql.catalog.pgcatalog.triggers import info_triggers, pg_trigger
 from txndb.sql.catalog.virtual import CatalogFunction, VirtualSchemas, VirtualTable
 
 _MAKERS: Final[dict[str, Maker]] = {
@@ -66,6 +68,10 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_tablespace": builtin.pg_tablespace,
     "pg_timezone_names": views.pg_timezone_names,
     "pg_user": objects.pg_user,
+    "pg_trigger": pg_trigger,
+    "triggers": info_triggers,
+    "routines": info_routines,
+    "parameters": info_parameters,
     "pg_views": views.pg_views,
     "check_constraints": infoschema.info_check_constraints,
     "columns": infoschema.info_columns,
@@ -106,7 +112,7 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
     makers = {
         **_MAKERS,
         "pg_aggregate": builtins.pg_aggregate,
-        "pg_proc": builtins.pg_proc,
+        "pg_proc": lambda view: (*builtins.pg_proc(view), *stored_procs(view)),
         "pg_type": builtins.pg_type,
     }
     relations = read_relations()
@@ -116,7 +122,11 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         maker = session_maker or makers.get(relation.name)
         table = virtual_table(relation, relations, maker, per_session=session_maker is not None)
         tables.append(msgspec.structs.replace(table, of_cluster=relation.name in activity.MAKERS))
-    return tables, [*functions, *function_functions(builtins)], BuiltinNames(builtins)
+    return (
+        tables,
+        list(map(knowing_stored, [*functions, *function_functions(builtins)])),
+        BuiltinNames(builtins),
+    )
 
 
 __all__ = ["system_schemas"]

@@ -13,9 +13,10 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, TypeDesc
+from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, ArgumentDesc, SequenceDesc, TypeDesc
 from txndb.sql.catalog.names import PG_CATALOG_OID
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import RANGE_ELEMENTS, RECORD, ROW_TYPES, USER_TYPES, all_types, type_by_oid
 from txndb.sql.types.functions.aggregates import all_aggregates
@@ -272,12 +273,34 @@ class Builtins:
                 "typtypmod": -1,
                 "typcollation": f.collation,
             }
-        for stored in view.catalog.types(view.info.database_id):
+        yield from self._stored_types(view)
+
+    def _stored_types(self, view: View) -> Iterator[Row]:
+        catalog, here = view.catalog, view.info.database_id
+        relations = [found for found in catalog.relations(here) if not isinstance(found, SequenceDesc)]
+        rows = [TypeDesc(found.id, here, found.schema_id, found.name, composite=True) for found in relations]
+        for stored in (*catalog.types(here), *rows):
             if stored.base_oid:
-                yield self._domain_row(stored, facts[stored.base_oid])
-                continue
-            yield self._enum_row(stored)
+                row = {**self._domain_row(stored, read_types()[stored.base_oid]), "typarray": stored.oid + 1}
+                below = argument_oid(catalog, ArgumentDesc("", stored.base_oid, stored.domain_id))
+                yield {**row, "typbasetype": below, "typtypmod": -1} if stored.domain_id else row
+            else:
+                yield self._composite_row(stored) if stored.composite else self._enum_row(stored)
             yield self._enum_row(stored, array=True)
+
+    def _composite_row(self, stored: TypeDesc) -> Row:
+        functions = {"typinput": "in", "typoutput": "out", "typreceive": "recv", "typsend": "send"}
+        return {
+            **self._enum_row(stored),
+            **{column: self.oid_by_name(f"record_{word}") for column, word in functions.items()},
+            "typlen": -1,
+            "typbyval": False,
+            "typtype": "c",
+            "typcategory": "C",
+            "typrelid": stored.id,
+            "typalign": "d",
+            "typstorage": "x",
+        }
 
     def _domain_row(self, stored: TypeDesc, below: TypeFacts) -> Row:
         return {
@@ -431,9 +454,19 @@ def pg_am(view: View) -> Iterator[Row]:
         yield {"oid": oid, "amname": name, "amtype": "i"}
 
 
+LANGUAGES: Final = {"internal": INTERNAL, "sql": 14, "plpgsql": 13540}
+
+
 def pg_language(view: View) -> Iterator[Row]:
-    """What functions are written in: only the server's own language."""
-    yield {"oid": INTERNAL, "lanname": "internal", "lanowner": ROOT_ROLE_ID}
+    """What functions are written in."""
+    for name, oid in LANGUAGES.items():
+        yield {
+            "oid": oid,
+            "lanname": name,
+            "lanowner": ROOT_ROLE_ID,
+            "lanispl": name == "plpgsql",
+            "lanpltrusted": oid != INTERNAL,
+        }
 
 
 def pg_tablespace(view: View) -> Iterator[Row]:

@@ -20,6 +20,7 @@ _CATALOGUES: Final = {
     "pg_constraint": PG_CONSTRAINT,
     "pg_type": PG_TYPE,
     "pg_proc": PG_PROC,
+    "pg_trigger": 2620,
 }
 
 Place = tuple[int, int, int]
@@ -31,6 +32,7 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
     for found in catalog.relations(database_id):
         yield (PG_CLASS, found.id, 0), found.comment
         if isinstance(found, TableDesc | ViewDesc):
+            yield from (((_CATALOGUES["pg_trigger"], t.id, 0), t.comment) for t in found.triggers)
             for column in found.columns:
                 yield (PG_CLASS, found.id, column.position + 1), column.comment
         if isinstance(found, TableDesc):

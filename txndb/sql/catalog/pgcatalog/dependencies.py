@@ -68,6 +68,8 @@ def pg_depend(view: View) -> Iterator[Row]:
     """All dependencies."""
     catalog, here = view.catalog, view.info.database_id
     yield from parts_of_tables(view)
+    for type_ in catalog.types(here):
+        yield depends((PG_TYPE, type_.oid + 1), (PG_TYPE, type_.oid, 0), "i")
     for held in (*catalog.relations(here), *catalog.types(here), *catalog.functions(here)):
         yield depends(_address(held), (PG_NAMESPACE, held.schema_id, 0), "n")
     for found in _views(view):

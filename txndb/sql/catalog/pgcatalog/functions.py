@@ -2,7 +2,7 @@
 
 Each gets the session's `CatalogContext` first. Roles are superusers, so that a privilege on an object that exists is
 always held. Sizes are unknown here, for data is spread over ranges: NULL, never a guess. There are no comments,
-triggers, rules, views or partitions to describe: NULL.
+rules or partitions to describe: NULL.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from txndb.sql.catalog.pgcatalog.objects import (
     without_parentheses,
 )
 from txndb.sql.catalog.pgcatalog.privileges import privilege_functions
+from txndb.sql.catalog.pgcatalog.triggers import trigger_definition
 from txndb.sql.catalog.pgcatalog.viewtext import definition
 from txndb.sql.catalog.uses import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn, VirtualTable
@@ -381,9 +382,8 @@ def _described() -> Rows:
     yield f("pg_get_serial_sequence", (_TEXT, _TEXT), _TEXT, _serial_sequence)
     for more in ((), (_BOOL,)):
         yield f("pg_get_viewdef", (_ANY, *more), _TEXT, _view_definition)
-    for name in ("pg_get_triggerdef", "pg_get_ruledef"):
-        yield f(name, (_ANY,), _TEXT, _nothing)
-        yield f(name, (_ANY, _BOOL), _TEXT, _nothing)
+        yield f("pg_get_triggerdef", (_OID, *more), _TEXT, trigger_definition)
+        yield f("pg_get_ruledef", (_ANY, *more), _TEXT, _nothing)
     for name in ("pg_get_partkeydef", "pg_get_statisticsobjdef_columns", "pg_get_functiondef"):
         yield f(name, (_OID,), _TEXT, _nothing)
     for name in ("pg_get_function_sqlbody", "pg_get_partition_constraintdef", "pg_get_statisticsobjdef"):
@@ -451,7 +451,7 @@ def _of_session() -> Rows:
     yield f("pg_is_other_temp_schema", (_OID,), _BOOL, _other_temporary)
     for what in _COUNTED:
         yield f(f"pg_stat_get_{what}", (_OID,), _INT8, _constant(0))
-    yield f("pg_trigger_depth", (), _INT4, _constant(0))
+    yield f("pg_trigger_depth", (), _INT4, lambda env: env.routines.trigger_depth, with_env=True)
     yield f("pg_blocking_pids", (_INT4,), 1007, _constant([]))
     yield f("pg_tablespace_location", (_OID,), _TEXT, _constant(""))
     yield f("pg_encoding_to_char", (_INT4,), _NAME, lambda context, code: "UTF8" if code == _UTF8 else "")

@@ -24,7 +24,14 @@ from txndb.sql.catalog.pgcatalog.objects import (
 from txndb.sql.catalog.pgcatalog.objects import parenthesised as in_parentheses
 from txndb.sql.catalog.pgcatalog.relations import Relation, Row, View
 from txndb.sql.catalog.pgcatalog.viewtext import definition
-from txndb.sql.types.core import character_length, find_type, format_type, numeric_precision_scale
+from txndb.sql.types.core import (
+    USER_TYPES,
+    character_length,
+    find_type,
+    format_type,
+    numeric_precision_scale,
+    type_owner,
+)
 from txndb.sql.types.datetime.interval import fields_of
 
 _BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
@@ -64,7 +71,9 @@ def info_tables(view: View) -> Iterator[Row]:
         if not table.query:
             yield _table_row(view, schema_name(view, table.schema_id), table.name, "BASE TABLE", "YES")
     for found in view.catalog.views(view.info.database_id):
-        yield _table_row(view, schema_name(view, found.schema_id), found.name, "VIEW", "NO")
+        yield _table_row(
+            view, schema_name(view, found.schema_id), found.name, "VIEW", "YES" if found.writable else "NO"
+        )
 
 
 def info_views(view: View) -> Iterator[Row]:
@@ -73,9 +82,21 @@ def info_views(view: View) -> Iterator[Row]:
         if relation.kind == "v":
             yield _view_row(view, relation.schema, relation.name, None)
     for found in view.catalog.views(view.info.database_id):
-        yield _view_row(
-            view, schema_name(view, found.schema_id), found.name, definition(view.catalog, found, PUBLIC)
-        )
+        instead = {event for t in found.triggers if t.timing == "INSTEAD" for event in t.events}
+        able = {
+            "is_updatable": found.writable,
+            "is_insertable_into": found.writable,
+            "is_trigger_updatable": "UPDATE" in instead,
+            "is_trigger_deletable": "DELETE" in instead,
+            "is_trigger_insertable_into": "INSERT" in instead,
+        }
+        yield {
+            **_view_row(
+                view, schema_name(view, found.schema_id), found.name, definition(view.catalog, found, PUBLIC)
+            ),
+            **{column: "YES" if value else "NO" for column, value in able.items()},
+            "check_option": dict(found.options).get("check_option", "none").upper(),
+        }
 
 
 def _view_row(view: View, schema: str, name: str, text: str | None) -> Row:
@@ -166,8 +187,8 @@ def _stored_type(view: View, type_oid: int, domain_id: int = 0) -> dict[str, Any
             "domain_schema": schema_name(view, domain.schema_id),
             "domain_name": domain.name,
         }
-    stored = view.catalog.type_by_oid(type_oid)
-    if stored is None:
+    stored = view.catalog.by_id(type_owner(type_oid)) if type_oid >= USER_TYPES else None
+    if not isinstance(stored, TypeDesc | TableDesc):
         return {}
     return {
         "data_type": "ARRAY" if type_oid % 2 else "USER-DEFINED",
@@ -238,7 +259,12 @@ def _view_columns(view: View) -> Iterator[Row]:
             row = _column_row(
                 view.info.database, schema, found.name, column.name, number, kind, column.typmod
             )
-            yield {**row, "is_nullable": "YES", "is_updatable": "NO"}
+            yield {
+                **row,
+                **_stored_type(view, kind),
+                "is_nullable": "YES",
+                "is_updatable": "YES" if column.position in found.writable else "NO",
+            }
 
 
 def _constraints(table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:

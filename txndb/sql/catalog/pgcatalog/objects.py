@@ -13,6 +13,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import (
+    FIRST_USER_ID,
     INDEX_METHODS,
     PUBLIC_SCHEMA_ID,
     ROOT_ROLE_ID,
@@ -23,6 +24,7 @@ from txndb.sql.catalog.descriptors import (
     SequenceDesc,
     TableDesc,
     TypeDesc,
+    ViewDesc,
 )
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
@@ -33,9 +35,10 @@ from txndb.sql.catalog.pgcatalog.builtin import (
     read_types,
 )
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.parse.tokens import tokenize
-from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
+from txndb.sql.types.core import ROW_TYPES, USER_TYPES, format_type, type_by_oid, type_owner
 
 PG_CLASS: Final = 1259
 PG_ATTRDEF: Final = 2604
@@ -108,6 +111,7 @@ def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, A
         "relnamespace": schema_id,
         "relowner": ROOT_ROLE_ID,
         "relfilenode": oid,
+        "reltype": ROW_TYPES + 2 * oid if kind in "rmvc" and oid >= FIRST_USER_ID else 0,
         "reltuples": -1.0,
         "relpersistence": "p",
         "relkind": kind,
@@ -138,7 +142,7 @@ def pg_class(view: View) -> Iterator[Row]:
             "relam": HEAP,
             "relnatts": _attribute_count(table),
             "relhasindex": table.has_primary_key or bool(table.indexes),
-            "relhastriggers": bool(table.foreign_keys or table.referenced_by),
+            "relhastriggers": bool(table.foreign_keys or table.referenced_by or table.triggers),
             "relchecks": len(table.checks),
             "relreplident": "d",
             "relhasrules": bool(table.query),
@@ -162,7 +166,15 @@ def pg_class(view: View) -> Iterator[Row]:
             "relpersistence": "t" if is_temporary(view, found) else "p",
             "relnatts": len(found.columns),
             "relhasrules": True,
+            "relhastriggers": bool(found.triggers),
+            "reloptions": [f"{name}={value}" for name, value in found.options] or None,
         }
+    for type_ in view.catalog.types(view.info.database_id):
+        if type_.composite:
+            yield {
+                **_stored_class(type_.id, type_.name, type_.schema_id, "c"),
+                "relnatts": type_.next_position,
+            }
 
 
 def _attribute_count(table: TableDesc) -> int:
@@ -203,8 +215,7 @@ def _attribute(
 
 def _declared(view: View, column: ColumnDesc) -> tuple[int, int]:
     """The type and modifier that a column was declared with: the domain, if it has one."""
-    domain = view.catalog.by_id(column.domain_id) if column.domain_id else None
-    return (domain.oid, -1) if isinstance(domain, TypeDesc) else (column.type_oid, column.typmod)
+    return argument_oid(view.catalog, column), -1 if column.domain_id else column.typmod
 
 
 def pg_attribute(view: View) -> Iterator[Row]:
@@ -238,10 +249,16 @@ def pg_attribute(view: View) -> Iterator[Row]:
             for number, position in enumerate((*index.columns, *index.include), 1):
                 key = table.column_at(position)
                 yield _attribute(facts[key.type_oid], index.id, key.name, number, key.type_oid, key.typmod)
-    for shown in view.catalog.views(view.info.database_id):
+    others: list[ViewDesc | TypeDesc] = [
+        *view.catalog.views(view.info.database_id),
+        *view.catalog.types(view.info.database_id),
+    ]
+    for shown in others:
         for column in shown.columns:
-            kind, number = column.type_oid, column.position + 1
-            yield _attribute(facts[kind], shown.id, column.name, number, kind, column.typmod)
+            row = _attribute(
+                facts[column.type_oid], shown.id, column.name, column.position + 1, *_declared(view, column)
+            )
+            yield {**row, "atthasdef": default_text(view, column) is not None}
     for sequence in view.catalog.sequences(view.info.database_id):
         for number, (name, type_oid) in enumerate(
             (("last_value", 20), ("log_cnt", 20), ("is_called", 16)), 1
@@ -280,8 +297,8 @@ def default_text(view: View, column: ColumnDesc) -> str | None:
 
 def pg_attrdef(view: View) -> Iterator[Row]:
     """Defaults: `adbin` is the expression's text, which pg_get_expr gives back."""
-    for table in view.catalog.tables(view.info.database_id):
-        for column in table.columns:
+    for table in view.catalog.relations(view.info.database_id):
+        for column in () if isinstance(table, SequenceDesc) else table.columns:
             text = None if column.identity else default_text(view, column)
             if text is not None and not column.hidden:
                 yield {

@@ -42,7 +42,7 @@ def pg_tables(view: View) -> Iterator[Row]:
             "tableowner": owner,
             "hasindexes": table.has_primary_key or bool(table.indexes),
             "hasrules": False,
-            "hastriggers": False,
+            "hastriggers": bool(table.triggers or table.foreign_keys or table.referenced_by),
             "rowsecurity": False,
         }
 

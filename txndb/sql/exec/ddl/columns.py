@@ -110,10 +110,7 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     else:
         default = _own_default(c, column)
         column = kept_default(c, column)
-        # The text of a user's type cannot be read without the catalogue; a domain judges only rows that there are.
-        each = default is not None and (
-            is_volatile(default) or column.type_oid >= USER_TYPES or bool(column.domain_id)
-        )
+        each = default is not None and _is_for_each_row(column, default)
     if default is not None and not each:
         column = msgspec.structs.replace(column, missing=_missing(c, column, default))
     if column.not_null and column.missing is None and not each:
@@ -127,6 +124,11 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
         c.apply([changed])
         changed = await add_constraint(c, changed, ast.AddConstraint(constraint=constraint))
     return changed
+
+
+def _is_for_each_row(column: ColumnDesc, default: Bound) -> bool:
+    """The text of a user's type cannot be read without the catalogue, and a domain judges only rows that there are."""
+    return is_volatile(default) or column.type_oid >= USER_TYPES or bool(column.domain_id)
 
 
 def _own_default(c: DdlContext, column: ColumnDesc) -> Bound | None:

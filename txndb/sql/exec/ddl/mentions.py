@@ -213,7 +213,7 @@ def must_keep_meaning(c: DdlContext, before: Catalog, name: str) -> None:
     """0A000 if a function of that name, as it is now, would be called by a text that has called another one."""
     for kept in texts_with(c, before, [name]):
         was, now = ([found for found, _ in mentions_in(c, catalog, kept)] for catalog in (before, c.catalog))
-        if was != now and c.catalog.descriptors.get(kept.owner.id) is kept.owner:
+        if was != now and kept in kept_texts(c.catalog.descriptors[kept.owner.id]):
             message = f'function "{name}" would change what the definition of "{kept.owner.name}" calls'
             raise FeatureNotSupportedError(message, position=1)
 

@@ -99,7 +99,9 @@ def _follow_names(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
             must_keep_meaning(c, before, made.name)
         elif isinstance(made, TableDesc | ViewDesc | TypeDesc):
             place = (made.database_id, made.name, made.schema_id)
-            if c.catalog.type(*place) and c.catalog.relation(*place):
+            if (type_ := c.catalog.type(*place)) and c.catalog.relation(*place):
+                if type_.composite:
+                    raise sql_error("42P07", f'relation "{made.name}" already exists')
                 raise sql_error("42710", f'type "{made.name}" already exists')
 
 

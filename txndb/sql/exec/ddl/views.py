@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import TxndbError, sql_error
+from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc, rowid_name
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.snapshot import Catalog
@@ -24,6 +24,7 @@ from txndb.sql.plan.bind_query import QueryBinder
 from txndb.sql.plan.physical import Plan
 from txndb.sql.plan.planner import plan_statement
 from txndb.sql.plan.scope import Scope, target_schema_id
+from txndb.sql.plan.targets import ChangeTarget
 from txndb.sql.plan.views import bind_view, without_stars
 from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, element_of
 
@@ -80,7 +81,17 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     if made.id in made.uses:
         raise sql_error("42P17", f'infinite recursion detected in rules for relation "{name}"')
     c.apply([made])
+    c.apply([replace(made, writable=_writable(c, made))])
     return "CREATE VIEW"
+
+
+def _writable(c: DdlContext, view: ViewDesc) -> tuple[int, ...]:
+    name = ast.Name((c.catalog.descriptors[view.schema_id].name, view.name))
+    try:
+        target = ChangeTarget(QueryBinder(c.statement()), name, "UPDATE")
+    except SqlError:
+        return ()
+    return () if target.instead else tuple(at for at, column in enumerate(target.columns.values()) if column)
 
 
 def _persistence(c: DdlContext, node: ast.CreateView, uses: Iterable[int]) -> str:

@@ -19,16 +19,17 @@ from txndb.errors import (
     sql_error,
 )
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.exec.aftermath import settle
 from txndb.sql.exec.codegen import Batch, Codegen, batch_project
-from txndb.sql.exec.ddl.find import find_table, maybe_table
+from txndb.sql.exec.ddl.find import find_table, maybe_table, schema_id_of
 from txndb.sql.exec.dml import Insert
 from txndb.sql.exec.executable import Executable
 from txndb.sql.exec.table import column_type
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Param, transform
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
+from txndb.sql.plan.targets import has_instead, view_as_table
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.copy.binary import HEADER, TRAILER, BinaryReader, row_writer
@@ -66,7 +67,12 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         used.write_txn("COPY FROM")
         info = session.context.info
         catalog = await used.noting_catalog()
-        table = find_table(catalog, info, node.table)
+        view = catalog.relation(info.database_id, node.table.name, schema_id_of(catalog, info, node.table))
+        table = (
+            view_as_table(view)
+            if isinstance(view, ViewDesc) and has_instead(view, "INSERT")
+            else find_table(catalog, info, node.table)
+        )
         names = _copied_columns(table, node)
         row = tuple(ast.Param(index=i) for i in range(1, len(names) + 1))
         insert = ast.Insert(

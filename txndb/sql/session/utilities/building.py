@@ -102,7 +102,7 @@ class Building:
         self._progress.rows_done, done = await c.env.routines.entered(
             c.x, partial(filling.step, c, self._rows), None
         )
-        return done
+        return bool(done)
 
     async def _open(self, block: Block) -> tuple[DdlContext, Filling]:
         c = await ddl_context(self._session, block, "CREATE INDEX")
