@@ -193,6 +193,8 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     triggers: tuple[TriggerDesc, ...] = ()
     is_column_type: bool = False
     """Whether a column has, or had, its row type: only then does a change of it look for others."""
+    populated: bool = True
+    """False of a materialized view WITH NO DATA: it is not read, for it would seem to be empty."""
 
     def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
         """The unique index over exactly these columns, which a foreign key to them needs."""

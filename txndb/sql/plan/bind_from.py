@@ -14,12 +14,14 @@ from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.calls import routine_in_from
-from txndb.sql.plan.expr import Bound, Col, Const, SetCall
+from txndb.sql.plan.expr import Bound, Call, Col, Const, SetCall
 from txndb.sql.plan.fields import spread_rows
 from txndb.sql.plan.joins import bind_join, joined, looks_back
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.logical import (
+    Filter,
     FunctionScan,
+    Limit,
     Logical,
     Project,
     Scan,
@@ -34,7 +36,7 @@ from txndb.sql.plan.sampling import sampled
 from txndb.sql.plan.scope import Change, Common, Scope, ScopeColumn, Statement
 from txndb.sql.plan.sets import beside
 from txndb.sql.plan.views import bind_view
-from txndb.sql.types.core import INT8, SqlType, type_by_oid
+from txndb.sql.types.core import BOOL, INT8, SqlType, type_by_oid
 
 
 class QueryBinder(Protocol):
@@ -139,7 +141,18 @@ def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
     for stored, col in zip(relation.columns, scan.columns, strict=True):
         if stored.position == relation.primary.columns[0]:
             scope.marks[alias] = col
-    return scan
+    return scan if relation.populated else _unpopulated(scan)
+
+
+def _unpopulated(scan: Scan) -> Logical:
+    """It fails when it is read and not before: views over it can be made."""
+
+    def refuse() -> bool:
+        message = f'materialized view "{scan.table.name}" has not been populated'
+        raise sql_error("55000", message, hint="Use the REFRESH MATERIALIZED VIEW command.")
+
+    gate = Filter(scan.columns, scan, (Call(BOOL, "is populated", (), refuse, volatility="s"),))
+    return Limit(scan.columns, gate, None, None)  # no condition on rows is merged into it
 
 
 def _schema_of(st: Statement, relation: Relation | VirtualTable) -> str:

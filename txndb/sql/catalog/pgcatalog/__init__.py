@@ -19,7 +19,16 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.catalog.pgcatalog import activity, builtin, comments, dependencies, infoschema, objects, views
+from txndb.sql.catalog.pgcatalog import (
+    activity,
+    builtin,
+    comments,
+    dependencies,
+    domains,
+    infoschema,
+    objects,
+    views,
+)
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, Function
 from txndb.sql.catalog.pgcatalog.functions import catalog_functions, function_functions
 from txndb.sql.catalog.pgcatalog.names import BuiltinNames
@@ -36,7 +45,7 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_cast": builtin.pg_cast,
     "pg_class": objects.pg_class,
     "pg_collation": builtin.pg_collation,
-    "pg_constraint": objects.pg_constraint,
+    "pg_constraint": domains.pg_constraint,
     "pg_database": objects.pg_database,
     "pg_db_role_setting": objects.pg_db_role_setting,
     "pg_depend": dependencies.pg_depend,

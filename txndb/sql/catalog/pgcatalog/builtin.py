@@ -324,6 +324,7 @@ class Builtins:
             "typtypmod": stored.typmod,
             "typcollation": below.collation,
             "typdefault": stored.default,
+            "typdefaultbin": stored.default,
         }
 
     def _enum_row(self, stored: TypeDesc, *, array: bool = False) -> Row:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.pgcatalog.dependencies import PG_PROC, PG_TYPE
 from txndb.sql.catalog.pgcatalog.objects import PG_CLASS, PG_CONSTRAINT, check_oid
 from txndb.sql.catalog.pgcatalog.relations import Row, View
@@ -44,6 +44,7 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
                 yield (PG_CONSTRAINT, key.id, 0), key.comment
     for type_ in catalog.types(database_id):
         yield (PG_TYPE, type_.oid, 0), type_.comment
+        yield from (((PG_CLASS, type_.id, c.position + 1), c.comment) for c in type_.columns)
     for function in catalog.functions(database_id):
         yield (PG_PROC, function.id, 0), function.comment
     for schema in catalog.schemas(database_id):
@@ -80,7 +81,7 @@ def _of_object(context: CatalogContext, oid: int, catalogue: str | None = None) 
 
 def _of_column(context: CatalogContext, oid: int, number: int) -> str | None:
     found = context.catalog.by_id(oid)
-    columns = found.columns if isinstance(found, TableDesc | ViewDesc) else ()
+    columns = found.columns if isinstance(found, TableDesc | ViewDesc | TypeDesc) else ()
     return next((c.comment for c in columns if c.position + 1 == number and c.comment), None)
 
 

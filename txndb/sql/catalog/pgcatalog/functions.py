@@ -18,8 +18,10 @@ from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import CatalogNames, quote_identifier, stored_type_name, type_is_visible
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, type_names
 from txndb.sql.catalog.pgcatalog.comments import comment_functions
+from txndb.sql.catalog.pgcatalog.domains import domain_checks
 from txndb.sql.catalog.pgcatalog.objects import (
     SCHEMA_OIDS,
+    check_definition,
     check_oid,
     constraint_definition,
     index_column,
@@ -195,11 +197,12 @@ def _constraint(context: CatalogContext, oid: int, pretty: bool = False) -> str 
         return found, "" if table_is_visible(context, table_id) else name
 
     table = _tables_by_constraint(context).get(oid)
-    return (
-        constraint_definition(_shown_table(context, table), oid, find, pretty=pretty)
-        if table is not None
-        else None
-    )
+    if table is not None:
+        return constraint_definition(_shown_table(context, table), oid, find, pretty=pretty)
+    for known, _, check in domain_checks(context.catalog, context.info.database_id):
+        if known == oid:
+            return check_definition(shown(context, check.expression), valid=check.valid, pretty=pretty)
+    return None
 
 
 def _serial_sequence(context: CatalogContext, table_name: str, column_name: str) -> str | None:

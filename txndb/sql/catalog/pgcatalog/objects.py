@@ -83,8 +83,8 @@ _PLACES: Final = 2048
 _PLACE_MASK: Final = (1 << 30) - 1
 
 
-def check_oid(table: TableDesc, place: int) -> int:
-    """The oid of a table's CHECK constraint."""
+def check_oid(table: TableDesc | TypeDesc, place: int) -> int:
+    """The oid of a table's or a domain's CHECK constraint."""
     return _MADE_OIDS | ((table.id * _PLACES + place) & _PLACE_MASK)
 
 
@@ -145,6 +145,7 @@ def pg_class(view: View) -> Iterator[Row]:
             "relhastriggers": bool(table.foreign_keys or table.referenced_by or table.triggers),
             "relchecks": len(table.checks),
             "relreplident": "d",
+            "relispopulated": table.populated,
             "relhasrules": bool(table.query),
         }
         for index, _ in indexes_of(table):
@@ -497,10 +498,14 @@ def constraint_definition(
             return f"{kind} ({keys}){_DEFERRAL[index.deferral]}"
     for place, check in enumerate(table.checks):
         if check_oid(table, place) == oid:
-            expression = parenthesised(check.expression)
-            text = f"CHECK {expression}" if pretty else f"CHECK ({expression})"
-            return text if check.valid else f"{text} NOT VALID"
+            return check_definition(check.expression, valid=check.valid, pretty=pretty)
     return None
+
+
+def check_definition(expression: str, *, valid: bool, pretty: bool) -> str:
+    """A CHECK as pg_get_constraintdef spells it."""
+    expression = parenthesised(expression)
+    return (f"CHECK {expression}" if pretty else f"CHECK ({expression})") + " NOT VALID" * (not valid)
 
 
 def parenthesised(expression: str) -> str:

@@ -71,7 +71,7 @@ def pg_matviews(view: View) -> Iterator[Row]:
                 "matviewname": table.name,
                 "matviewowner": _owner(view),
                 "hasindexes": bool(table.indexes),
-                "ispopulated": True,
+                "ispopulated": table.populated,
                 "definition": definition(view.catalog, table, PUBLIC),
             }
 

@@ -15,10 +15,13 @@ from txndb.sql.catalog.descriptors import (
     SchemaDesc,
     SequenceDesc,
     TableDesc,
+    TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.defaults import with_renamed
 from txndb.sql.exec.ddl.find import must_be_here, schema_id_of
@@ -207,6 +210,9 @@ def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
     relation = ast.Name(name.parts[:-1], pos=name.pos)
     must_be_here(c.info, relation)
     found = c.catalog.relation(c.info.database_id, relation.name, schema_id_of(c.catalog, c.info, relation))
+    type_ = None if found else find_stored_type(CatalogContext(c.catalog, c.info), relation.parts)
+    if type_ is not None and type_.composite:
+        return _with_column(type_, type_.columns, name.name, text)
     if found is None:
         raise sql_error("42P01", f'relation "{relation}" does not exist')
     if isinstance(found, SequenceDesc):
@@ -215,7 +221,7 @@ def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
 
 
 def _with_column(
-    found: TableDesc | ViewDesc, columns: Sequence[ColumnDesc], name: str, text: str
+    found: TableDesc | ViewDesc | TypeDesc, columns: Sequence[ColumnDesc], name: str, text: str
 ) -> Descriptor:
     if not any(column.name == name and not column.hidden for column in columns):
         raise sql_error("42703", f'column "{name}" of relation "{found.name}" does not exist')

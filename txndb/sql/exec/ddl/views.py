@@ -254,7 +254,9 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     if made is None:
         return "CREATE MATERIALIZED VIEW"
     count = await _fill(c, made, node.query) if node.with_data else 0
-    c.apply([msgspec.structs.replace(made, query=text, search_path=c.info.search_path)])
+    c.apply(
+        [msgspec.structs.replace(made, query=text, search_path=c.info.search_path, populated=node.with_data)]
+    )
     return f"SELECT {count}" if node.with_data else "CREATE MATERIALIZED VIEW"
 
 
@@ -277,5 +279,5 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
             await _fill(c, empty, query)
         finally:
             c.info.search_path = path
-    c.apply([msgspec.structs.replace(empty, query=found.query)])
+    c.apply([msgspec.structs.replace(empty, query=found.query, populated=node.with_data)])
     return "REFRESH MATERIALIZED VIEW"

@@ -1,0 +1,126 @@
+-- Objects of every kind, named so that the alphabet is not an order in which they can be made.
+ALTER SCHEMA public OWNER TO root;
+CREATE EXTENSION pgcrypto;
+CREATE EXTENSION "uuid-ossp";
+CREATE SCHEMA "Other side";
+COMMENT ON SCHEMA "Other side" IS 'it''s there';
+CREATE TYPE mood AS ENUM ('sad', 'it''s ok');
+ALTER TYPE mood ADD VALUE 'meh' BEFORE 'sad';
+COMMENT ON TYPE mood IS 'how one feels';
+CREATE TYPE "Other side".mood AS ENUM ('up', 'down');
+CREATE DOMAIN cents AS numeric(12, 2) DEFAULT 0 NOT NULL CONSTRAINT not_negative CHECK (VALUE >= 0);
+CREATE DOMAIN good_mood AS mood CHECK (VALUE <> 'sad'::mood);
+CREATE SEQUENCE tickets AS integer START 100 INCREMENT 10 MINVALUE 5 MAXVALUE 100000 CACHE 2;
+CREATE SEQUENCE countdown INCREMENT -1;
+CREATE SEQUENCE dial MAXVALUE 3 CYCLE;
+CREATE SEQUENCE few MAXVALUE 5;
+SELECT nextval('dial'), nextval('few'), setval('countdown', -7, false);
+
+CREATE TABLE people (
+    id serial PRIMARY KEY,
+    gone int,
+    name varchar(20) NOT NULL DEFAULT 'no)body' CHECK (name <> ')' -- a smile
+    ),
+    feels mood DEFAULT 'meh',
+    felt mood[] DEFAULT ARRAY['sad'::mood],
+    hopes good_mood,
+    goes "Other side".mood DEFAULT 'up',
+    balance cents,
+    token uuid DEFAULT uuid_generate_v4(),
+    ticket int DEFAULT nextval('tickets'),
+    shouted text GENERATED ALWAYS AS (upper(name)) STORED,
+    boss int REFERENCES people ON DELETE SET NULL,
+    "order" int DEFAULT -1.5,
+    twice int GENERATED ALWAYS AS ("order" * 2) STORED,
+    CONSTRAINT one_name UNIQUE NULLS NOT DISTINCT (name) DEFERRABLE INITIALLY DEFERRED
+);
+ALTER TABLE people DROP gone;
+INSERT INTO people (name, boss) VALUES ('ann', NULL), (E'b\to\nb\\', 1);
+ALTER TABLE people ADD born date DEFAULT '2000-01-01';
+ALTER TABLE people ADD CONSTRAINT has_boss CHECK (boss IS NOT NULL) NOT VALID;
+CREATE INDEX by_name ON people (lower(name) DESC, (id + 1), born NULLS FIRST) INCLUDE (balance) WHERE id > 0;
+CREATE INDEX the_sad ON people (id) WHERE feels IN ('sad', 'meh');
+CREATE UNIQUE INDEX by_ticket ON people (ticket);
+CREATE INDEX by_digest ON people (digest(name, 'md5'), (born - date '2000-01-01'), (ticket::text));
+COMMENT ON TABLE people IS 'all of them';
+COMMENT ON COLUMN people.name IS 'given';
+COMMENT ON INDEX by_name IS 'for search';
+COMMENT ON CONSTRAINT has_boss ON people IS 'from now on';
+COMMENT ON CONSTRAINT people_boss_fkey ON people IS 'upwards';
+COMMENT ON CONSTRAINT people_pkey ON people IS 'the key';
+
+SET search_path = "Other side", public;
+CREATE SEQUENCE lines;
+CREATE TABLE "Orders" (
+    id bigint GENERATED ALWAYS AS IDENTITY (START 10 INCREMENT 5),
+    line int DEFAULT nextval('lines'),
+    again smallserial,
+    way mood DEFAULT 'up'::mood,
+    ticket int REFERENCES people (ticket) MATCH FULL ON UPDATE CASCADE DEFERRABLE,
+    PRIMARY KEY (id, line)
+);
+INSERT INTO "Orders" (ticket) VALUES (100), (110);
+CREATE VIEW both_sides AS SELECT way, 'down'::mood, name FROM "Orders" JOIN people USING (ticket);
+RESET search_path;
+
+CREATE TABLE kinds (
+    a smallint, b real, c float8, d numeric, e char(3), f bytea, g time(2), h timetz, i timestamp(0), j timestamptz,
+    k interval day to second(1), l json, m jsonb, n inet, o cidr, p bit(2), q varbit, r tstzrange, s int[], t bool
+);
+INSERT INTO kinds VALUES (
+    -1, 0.1, 1e-300, 'NaN', 'é', '\x00ff', '24:00', '01:02+03', '0044-03-15 BC', 'infinity', '-1 day 0.5 s',
+    '{"a": 1,  "a": 2}', '[1.10]', '192.0.2.1/8', '2001:db8::/32', '10', '', '[2020-01-01,)', '[0:1]={1,NULL}', true
+);
+ALTER TABLE kinds ADD later text DEFAULT '\.';
+INSERT INTO kinds DEFAULT VALUES;
+CREATE TABLE nothing ();
+INSERT INTO nothing DEFAULT VALUES;
+
+CREATE VIEW v_people (number, called, differs) AS SELECT id AS i, upper(name), boss IS DISTINCT FROM 1 FROM people;
+CREATE VIEW c_constants AS VALUES (1, 'sad'::mood);
+CREATE VIEW b_common AS WITH people AS (SELECT id FROM people) SELECT * FROM people UNION SELECT number FROM v_people;
+CREATE VIEW a_grouped AS SELECT p.name, count(*) FROM people p GROUP BY p.id;
+CREATE MATERIALIZED VIEW m_first (n) AS SELECT * FROM b_common;
+CREATE MATERIALIZED VIEW a_second AS SELECT sum(n) FROM m_first;
+CREATE UNIQUE INDEX ON m_first (n);
+COMMENT ON VIEW v_people IS 'shorter';
+CREATE MATERIALIZED VIEW not_yet AS SELECT 1 AS one WITH NO DATA;
+CREATE VIEW guarded AS SELECT id, name FROM people WHERE id > 0 WITH LOCAL CHECK OPTION;
+ALTER VIEW guarded ALTER name SET DEFAULT 'through';
+
+CREATE INDEX inverted ON kinds USING gin (m jsonb_path_ops);
+CREATE INDEX inverted_too ON kinds USING gin (s);
+CREATE TYPE z_place AS (street text, gone int, feels mood);
+ALTER TYPE z_place DROP ATTRIBUTE gone;
+CREATE TYPE a_route AS (stops z_place[], price cents);
+COMMENT ON COLUMN z_place.street IS 'and number';
+CREATE FUNCTION z_double(n int, times int DEFAULT 2) RETURNS int LANGUAGE sql IMMUTABLE STRICT RETURN n * times;
+CREATE FUNCTION z_count(feeling mood DEFAULT 'sad') RETURNS bigint LANGUAGE sql STABLE
+    BEGIN ATOMIC SELECT count(*) + z_double(1) FROM people WHERE feels = feeling; END;
+CREATE FUNCTION z_all(VARIADIC ids int[]) RETURNS SETOF people LANGUAGE sql ROWS 5 SET search_path = public, "Other side"
+    AS 'SELECT * FROM people WHERE id = ANY (ids)';
+CREATE FUNCTION "Other side".z_pairs(p z_place) RETURNS TABLE (a text, "B" cents) LANGUAGE plpgsql SECURITY DEFINER
+    AS $body$ BEGIN RETURN QUERY SELECT p.street || $$!$$, 1::cents; END $body$;
+CREATE PROCEDURE z_step(INOUT n int) LANGUAGE plpgsql AS 'BEGIN n := n + 1; END';
+COMMENT ON FUNCTION z_double IS 'twice';
+CREATE DOMAIN a_even AS int DEFAULT z_double(2) CHECK (VALUE = z_double(VALUE / 2));
+ALTER DOMAIN a_even ADD CONSTRAINT small CHECK (VALUE < 9) NOT VALID;
+CREATE TABLE a_trips (
+    id int PRIMARY KEY DEFAULT z_double(1) CHECK (z_double(id) > 0),
+    route a_route,
+    home z_place DEFAULT ROW('x', 'sad')::z_place,
+    seats a_even[],
+    touched int DEFAULT 0
+);
+CREATE INDEX ON a_trips (z_double(id), ((home).street));
+CREATE VIEW a_calls AS SELECT z_double(id), (home).street FROM a_trips;
+CREATE FUNCTION z_touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.touched := NEW.touched + 1; RETURN NEW; END';
+CREATE FUNCTION z_nothing() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+CREATE TRIGGER touch BEFORE INSERT OR UPDATE OF id ON a_trips FOR EACH ROW WHEN (z_double(NEW.id) > 0)
+    EXECUTE FUNCTION z_touch('it''s', 1);
+CREATE TRIGGER all_gone AFTER DELETE ON a_trips REFERENCING OLD TABLE AS gone EXECUTE FUNCTION z_nothing();
+CREATE CONSTRAINT TRIGGER late AFTER UPDATE ON a_trips INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION z_nothing();
+CREATE TRIGGER instead INSTEAD OF INSERT ON a_calls FOR EACH ROW EXECUTE FUNCTION z_nothing();
+ALTER TABLE a_trips DISABLE TRIGGER all_gone;
+COMMENT ON TRIGGER touch ON a_trips IS 'counts';
+INSERT INTO a_trips (route, seats) VALUES (ROW(ARRAY[ROW('a "b"', 'meh')::z_place], 1.5), '{2,4}');

@@ -1,0 +1,75 @@
+"""pg_dump of a database here restores into PostgreSQL, and its dump of that restores here, with the same rows.
+
+The definitions are judged by PostgreSQL: its dump of what came from here is its dump of the script run there.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.conftest import POSTGRES_BIN
+from txndb.tools.localcluster import LocalCluster
+
+SCRIPT = Path(__file__).with_name("everything.sql").read_bytes()
+RELATIONS = """SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE relkind IN ('r', 'v', 'm', 'S') AND relispopulated AND nspname NOT IN ('pg_catalog', 'information_schema')"""
+
+
+def run(program: str, url: str, *options: str, given: bytes = b"") -> bytes:
+    done = subprocess.run([POSTGRES_BIN / program, "-d", url, *options], input=given, capture_output=True)
+    assert (done.returncode, done.stderr.decode()) == (0, "")
+    return done.stdout
+
+
+def restored(server: str, name: str, dump: bytes) -> str:
+    url = f"{server.rpartition('/')[0]}/{name}"
+    run("psql", server, "-Xc", f"CREATE DATABASE {name}")
+    run(*(("pg_restore", url) if dump.startswith(b"PGDMP") else ("psql", url, "-X")), given=dump)
+    return url
+
+
+def rows(url: str) -> dict[str, list[bytes]]:
+    found = {}
+    with psycopg.connect(url) as conn:
+        for (name,) in conn.execute(RELATIONS).fetchall():
+            with conn.cursor().copy(f"COPY (SELECT * FROM {name}) TO STDOUT") as copy:
+                found[name] = sorted(map(bytes, copy))
+    return found
+
+
+def definitions(url: str) -> list[str]:
+    lines = run("pg_dump", url, "--schema-only").decode().splitlines()
+    return [line for line in lines if line and not line.startswith(("--", "\\"))]
+
+
+@pytest.fixture
+def ours(tmp_path: Path) -> Iterator[str]:
+    with LocalCluster(tmp_path, 1) as cluster:
+        yield cluster.nodes[0].url
+
+
+@pytest.mark.process
+def test_there_and_back(postgres_url: str, ours: str) -> None:
+    first = restored(ours, "first", SCRIPT)
+    expected = rows(first)
+    model = definitions(restored(postgres_url, "dump_model", SCRIPT))
+    here = first
+    for form in ("plain", "custom"):  # the second round begins with what came back from the first
+        there = restored(postgres_url, f"dump_{form}", run("pg_dump", here, f"--format={form}"))
+        assert definitions(there) == model
+        assert rows(there) == expected
+        here = restored(ours, form, run("pg_dump", there, f"--format={form}"))
+        assert rows(here) == expected
+    run("pg_restore", here, "--clean", "--single-transaction", given=run("pg_dump", first, "--format=custom"))
+    assert rows(here) == expected
+    run(
+        "psql",
+        here,
+        "-Xc",
+        """INSERT INTO people (boss) VALUES (1); INSERT INTO "Other side"."Orders" DEFAULT VALUES""",
+    )
