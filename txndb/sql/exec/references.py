@@ -12,28 +12,31 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final, cast
 
-from txndb.encoding.keys import keys_encoder
+from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, SchemaDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.build import Builder
-from txndb.sql.exec.codegen import Row
+from txndb.sql.exec.codegen import Codegen, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.deferred import Waiting
 from txndb.sql.exec.dml import Update
 from txndb.sql.exec.operators.base import Rows
+from txndb.sql.exec.program import make_program
 from txndb.sql.exec.rowbyrow import ChangeRowByRow
 from txndb.sql.exec.table import IndexCodec, TableCodec, column_type, table_codec
 from txndb.sql.exec.writer import RowWriter, in_turns, txn_of, value_text
 from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.plan.physical import DeletePlan, UpdatePlan
 from txndb.sql.plan.planner import plan_statement
 from txndb.sql.plan.scope import Statement
+from txndb.sql.types.core import BOOL
 from txndb.txn.api import Lock, Txn
 
 KEYS_AT_ONCE: Final = 2048
@@ -201,6 +204,110 @@ class Reference:
             )
             async for rows in self._children(gone, x, Lock.EXCLUSIVE):
                 await delete(rows, x)
+        elif action == "c":
+            await self._follow(gone, successor, x)
+        else:
+            await self._set(gone, x, "NULL" if action == "n" else "DEFAULT", deleted=not new)
+
+    async def check_gone(self, gone: Gone, x: ExecContext, *, restrict: bool = False) -> None:
+        """23503 if a row refers to one of the keys, unless another row has taken it."""
+        if not restrict:
+            found = await txn_of(x).get(list(gone), Lock.SHARED)
+            gone = {key: row for (key, row), value in zip(gone.items(), found, strict=True) if value is None}
+        if not gone:
+            return
+        async for rows in self._children(gone, x, Lock.SHARED, one=True):
+            raise self._referenced(gone[self.keys_of(rows[:1])[0]])
+
+    async def _children(
+        self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool = False
+    ) -> AsyncIterator[Rows]:
+        """The rows that refer to these keys. `one`: one is enough."""
+        txn, index = txn_of(x), self._path
+        if index is None:
+            start, end = self.child.primary.start, self.child.primary.end
+            found: Rows = []
+            async for batch in txn.scan(start, end, lock=Lock.SHARED, program=self._program(gone, x)):
+                found += self._that_refer([self.child.decode(value) for _, value in batch], gone)
+                if found and one:
+                    break
+            if found:
+                yield found
+            return
+        encode, columns = index.encoder(self._depth), index.columns[: self._depth]
+        prefixes = [
+            encode(index.normalize([row[self._partner[p]] for p in columns])) for row in gone.values()
+        ]
+        if index.unique and self._depth == len(index.columns):
+            for first in range(0, len(prefixes), KEYS_AT_ONCE):
+                values = await txn.get(prefixes[first : first + KEYS_AT_ONCE], lock)
+                rows = await self._rows(index, [v for v in values if v is not None], x, lock)
+                if rows := self._that_refer(rows, gone):
+                    yield rows
+            return
+        limit = 1 if one and self._depth == len(self.columns) else 0
+        for prefix in dict.fromkeys(prefixes):
+            found = []
+            async for batch in txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED, limit=limit):
+                rows = await self._rows(index, [value for _, value in batch], x, lock)
+                found += self._that_refer(rows, gone)
+            if found:
+                yield found
+
+    def _program(self, gone: Gone, x: ExecContext) -> bytes:
+        """A filter for where the rows are, when all are read: those with one of the first column's values."""
+        position = self.columns[0]
+        type_ = self.child.types[position]
+        if not self._alike or type_ is None or type_.oid == 1042 or len(gone) > FILTERED_KEYS_MAX:
+            return b""
+        values = list({row[self._partner[position]] for row in gone.values()})
+        count = 1 << (len(values) - 1).bit_length()
+        if count not in self._filters:
+            items = tuple(Param(type_, at) for at in range(count))
+            wanted = InList(BOOL, Col(type_, position), items)
+            self._filters[count] = make_program(
+                self.child, self.child.primary, {position: position}, (wanted,), Codegen({}, count)
+            )
+        program = self._filters[count]
+        return b"" if program is None else program(values + values[-1:] * (count - len(values)), x.env)
+
+    async def _rows(self, index: IndexCodec, values: list[bytes], x: ExecContext, lock: Lock) -> Rows:
+        """The child's rows of entries of one of its indexes."""
+        if not index.primary and values:
+            key_of = self.child.primary_key_of_values
+            entries = map(index.decode, values)
+            keys = [key_of([entry[slot] for slot in index.pk_slots]) for entry in entries]
+            values = [value for value in await txn_of(x).get(keys, lock) if value is not None]
+        return [self.child.decode(value) for value in values]
+
+    def _that_refer(self, rows: Rows, gone: Gone) -> Rows:
+        rows = [row for row in rows if None not in [row[p] for p in self.columns]]
+        return [row for row, key in zip(rows, self.keys_of(rows), strict=True) if key in gone]
+
+    # --- actions
+
+    async def _follow(self, gone: Gone, successor: dict[bytes, Row], x: ExecContext) -> None:
+        """ON UPDATE CASCADE."""
+        values = tuple(ast.Param(index=at) for at in range(1, len(self.columns) + 1))
+        names = tuple(self.child.table.column_at(p).name for p in self.columns)
+        setter = await self._begun(names, values, x)
+        async for rows in self._children(gone, x, Lock.EXCLUSIVE):
+            groups: dict[bytes, Rows] = {}
+            for row, key in zip(rows, self.keys_of(rows), strict=True):
+                groups.setdefault(key, []).append(row)
+            for key, group in groups.items():
+                new = successor[key]
+                given = x.with_params([new[p] for p in self.key.columns])
+                await setter.change(group, given)
+
+    async def _set(self, gone: Gone, x: ExecContext, what: str, *, deleted: bool) -> None:
+        """SET NULL and SET DEFAULT."""
+        columns = self.desc.delete_columns if deleted and self.desc.delete_columns else self.desc.columns
+        names = tuple(self.child.table.column_at(p).name for p in columns)
+        value: ast.Expr = ast.Default() if what == "DEFAULT" else ast.Literal("null", None)
+        setter = await self._begun(names, (value,) * len(names), x)
+        async for rows in self._children(gone, x, Lock.EXCLUSIVE):
+            await setter.change(rows, x)
         if what == "DEFAULT":  # which may be the very key that went
             await self.check_gone(gone, x)
 
