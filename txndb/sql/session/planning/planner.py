@@ -7,7 +7,8 @@ those made under own DDL belong to the transaction. A long statement is parsed, 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+import re
+from typing import Any, Final
 
 from txndb.errors import PLAN_CHANGED, RetryError, TxndbError, sql_error
 from txndb.sql.catalog.leases import CatalogOutdatedError
@@ -63,6 +64,13 @@ def only(source: Source, statements: list[ast.Statement]) -> ast.Statement:
         raise sql_error("42601", "cannot insert multiple commands into a prepared statement")
     source.node = statements[0]
     return source.node
+
+
+_NAMES_BY_VALUE: Final = re.compile(
+    r"(?:next|curr|set)val|reg(?:class|type|proc|name)|pg_get_", re.IGNORECASE
+)
+"""Such a statement looks names up while it runs: in an outdated catalogue that would lose its transaction. One that
+only seems to is planned in the newest for nothing."""
 
 
 class Planner:
@@ -150,6 +158,7 @@ class Planner:
         found = self._kept(catalog, source, block)
         if found is None:
             found = Executable(catalog, *self._plan(catalog, source, block))
+            found.uses_more |= _NAMES_BY_VALUE.search(source.text) is not None
             self.keep(catalog, source, block, found)
         if found.plan.wants_constants and source.literals and source.sql:
             source.put_back(self._services)
