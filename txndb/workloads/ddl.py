@@ -8,7 +8,8 @@ the others read and write, through whatever indexes there are, and at times chan
 
 The checker is `txndb.checkers.schema`. Besides, an error that only a wrong catalogue explains is a finding of its
 own: an unknown table or column, a unique violation (values are unique), a unique index that was made over duplicates.
-Beside all that there are foreign keys (`txndb.workloads.kin`), and indexes built concurrently (`tags`).
+Beside all that there are foreign keys (`txndb.workloads.kin`), indexes built concurrently (`tags`), and functions,
+triggers, types and views (`books`).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from txndb.checkers.history import History
 from txndb.checkers.schema import check_schema
 from txndb.errors import TxndbError
 from txndb.workloads.api import GaveUpError, SqlClient
+from txndb.workloads.books import Books
 from txndb.workloads.forms import Forms
 from txndb.workloads.kin import Kin
 from txndb.workloads.tags import Tags
@@ -68,6 +70,7 @@ class Ddl:
         self._forms = Forms(Random(rng.random()))
         self._kin = Kin(Random(rng.random()))
         self._tags = Tags(Random(rng.random()))
+        self._books = Books(Random(rng.random()))
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single(
@@ -83,6 +86,7 @@ class Ddl:
         await self._forms.set_up(client)
         await self._kin.set_up(client)
         await self._tags.set_up(client)
+        await self._books.set_up(client)
 
     async def operate(self, client: SqlClient) -> None:
         rng = client.rng
@@ -96,7 +100,7 @@ class Ddl:
             await self._write(client)
         if self._forms.rng.random() < _FORMS_SHARE:
             await self._forms.change(client)
-        for beside in (self._kin, self._tags):
+        for beside in (self._kin, self._tags, self._books):
             draw = beside.rng.random()
             if draw < _BESIDE_SHARE:
                 await beside.change(client)
@@ -108,6 +112,7 @@ class Ddl:
         await self._forms.compare(client)
         await self._kin.compare(client)
         await self._tags.compare(client)
+        await self._books.compare(client)
 
     def split_statement(self, rng: Random) -> str:
         return f"ALTER TABLE items SPLIT AT VALUES ({rng.randrange(-1, KEYS + 1)})"
@@ -119,6 +124,7 @@ class Ddl:
             + self._forms.problems
             + self._kin.problems
             + self._tags.problems
+            + self._books.problems
             + (problems if real_time else [p for p in problems if not p.startswith("4:")])
         )
 

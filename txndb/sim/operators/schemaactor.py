@@ -1,4 +1,4 @@
-"""DDL racing DML: the tables of any workload get and lose indexes and columns while it runs.
+"""DDL racing DML: the tables of any workload get and lose indexes, columns, triggers and views while it runs.
 
 Names of its own (`extra_…`) keep it apart from what the workload makes; its columns come last, have defaults, and are
 seen by nobody who names the columns he wants. What statements answer is of no interest here: that the history stays
@@ -23,6 +23,22 @@ _COLUMNS: Final = (
 )
 _INDEXES: Final = "SELECT indexname FROM pg_indexes WHERE indexname LIKE 'extra%'"
 _VALUES_MAX: Final = 40
+_OBJECTS: Final = (
+    "CREATE FUNCTION extra.f{n}() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN coalesce(NEW, OLD); END'; "
+    "CREATE TRIGGER extra_{n} {timing} INSERT OR UPDATE OR DELETE ON {table} "
+    "FOR EACH ROW EXECUTE FUNCTION extra.f{n}()",
+    "CREATE FUNCTION extra.f{n}(anyelement) RETURNS bool LANGUAGE sql AS 'SELECT true'; "
+    "ALTER TABLE {table} ADD CHECK (extra.f{n}({column}))",
+    "CREATE TYPE extra.t{n} AS (a int, b int4range); ALTER TABLE {table} ADD extra_{n} extra.t{n} DEFAULT '(1,empty)'",
+    "CREATE TYPE extra.t{n} AS ENUM ('a'); ALTER TABLE {table} ADD extra_{n} extra.t{n} DEFAULT 'a'",
+    "CREATE DOMAIN extra.t{n} AS int DEFAULT 1 CHECK (VALUE > 0); ALTER TABLE {table} ADD extra_{n} extra.t{n}",
+    "CREATE SEQUENCE extra.s{n}; ALTER TABLE {table} ADD extra_{n} bigint DEFAULT nextval('extra.s{n}')",
+    "CREATE VIEW extra.v{n} AS SELECT {column} FROM {table}; CREATE MATERIALIZED VIEW extra.m{n} AS TABLE extra.v{n}",
+    "CREATE TEMPORARY TABLE extra_{n} AS SELECT {column} FROM {table}",
+    "DROP SCHEMA extra CASCADE",
+)
+"""Objects of the other kinds, which change nothing that a workload sees."""
+_OBJECTS_SHARE: Final = 0.4
 
 
 class SchemaActor:
@@ -58,6 +74,10 @@ class SchemaActor:
             return ""
         table, column = columns[rng.randrange(len(columns))]
         extra = [name for of, name in columns if of == table and name.startswith("extra_")]
+        if rng.random() < _OBJECTS_SHARE:
+            timing = rng.choice(("BEFORE", "AFTER"))
+            steps = rng.choice(_OBJECTS).format(n=self._acts, table=table, column=column, timing=timing)
+            return f"DO $$ BEGIN CREATE SCHEMA IF NOT EXISTS extra; {steps}; END $$"
         draw = rng.random()
         index = f"extra_{table}_{column}"
         if draw < 0.35:

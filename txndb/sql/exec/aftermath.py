@@ -107,16 +107,17 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
 async def settle_deferred(x: ExecContext, constraints: Sequence[int] | None = None) -> None:
     """Test what waits: all of it at the end of the transaction, or what these constraints have kept waiting."""
     deferred = x.deferred
-    before = deferred.copy()
     due: list[Waiting] = []
-    deferred.waiting = []
-    for one in before.waiting:
+    before, deferred.waiting = deferred.waiting, []
+    for one in before:
         wanted = constraints is None or one.constraint_id in constraints
         (due if wanted else deferred.waiting).append(one)
     for triggers, some in groupby(due, key=lambda one: one.firing is not None):
         if triggers:
             firings = [one.firing for one in some]
-            await x.env.routines.entered(x, partial(fire_deferred, x, firings), {one.table_id for one in due})
+            await x.env.routines.entered(
+                x, partial(fire_deferred, x, firings), {one.table.id for one in firings}
+            )
         else:
             await _test_all(some, x)
 

@@ -21,6 +21,9 @@ class Waiting(NamedTuple):
     """Of a constraint trigger: its call (`triggers.Firing`)."""
 
 
+Mark = tuple[list[Waiting], int, bool | None, dict[int, bool]]
+
+
 class Deferred:
     """Of one transaction."""
 
@@ -40,16 +43,15 @@ class Deferred:
         said = self.said.get(constraint_id, self.of_all)
         return deferral == "d" if said is None else said
 
-    def copy(self) -> Deferred:
-        """As it is now, for a savepoint to go back to."""
-        made = Deferred()
-        made.waiting, made.of_all, made.said = list(self.waiting), self.of_all, dict(self.said)
-        return made
+    def mark(self) -> Mark:
+        """As it is now, for a savepoint to go back to. The list is not copied: it only grows, or is replaced."""
+        return self.waiting, len(self.waiting), self.of_all, dict(self.said)
 
-    def become(self, other: Deferred) -> Deferred:
-        """Go back to a copy."""
-        self.waiting, self.of_all, self.said = other.waiting, other.of_all, other.said
-        return self
+    def back_to(self, mark: Mark) -> None:
+        """In place, for the statements under way hold this object."""
+        self.waiting, count, self.of_all, said = mark
+        del self.waiting[count:]
+        self.said = dict(said)
 
     def concerns(self, table_id: int) -> bool:
         """Whether rows of the table were changed that something waits for."""

@@ -38,6 +38,7 @@ from txndb.sql.plan.grouping import group
 from txndb.sql.plan.groupingsets import grouping_sets, keys_of
 from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import (
+    Apply,
     ClaimRows,
     Distinct,
     Filter,
@@ -646,7 +647,8 @@ def _claims(plan: Logical, names: set[str]) -> Iterator[tuple[TableDesc, tuple[C
 
 
 def _claims_below(plan: Logical, names: set[str]) -> Iterator[tuple[TableDesc, tuple[Col, ...]]]:
-    for child in plan.inputs():
+    in_expression = isinstance(plan, Apply) and not plan.kind.startswith("lateral")
+    for child in plan.inputs()[: 1 if in_expression else None]:
         yield from _claims(child, names)
 
 

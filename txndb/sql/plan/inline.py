@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, transform
-from txndb.sql.plan.logical import Logical, is_volatile_plan
+from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.core import RECORD
 
@@ -20,7 +20,6 @@ class InlineQuery:
     """Called by the compiled expression with the statement's parameters and the outer columns that it reads."""
 
     def __init__(self, plan: Logical, kind: str, outer: Sequence[int], st: Statement) -> None:
-        self.volatile = is_volatile_plan(plan)
         self.plan = plan
         self.kind = kind
         self.outer = outer

@@ -294,6 +294,8 @@ def is_volatile_plan(plan: Logical) -> bool:
     """Whether running it twice may give other rows, from the same tables."""
     if isinstance(plan, Shared):
         return False
+    if isinstance(plan, ClaimRows):  # others take and free their locks meanwhile
+        return True
     own = [getattr(plan, field) for field in plan.__struct_fields__]
     return any(map(_holds_volatile, own)) or any(map(is_volatile_plan, plan.inputs()))
 

@@ -69,7 +69,7 @@ class SavepointMark:
         self.locks = block.txn.lock_mark() if block.txn is not None else (0, 0)
         self.catalog = block.catalog
         self.garbage = len(block.garbage)
-        self.deferred = block.deferred.copy()
+        self.deferred = block.deferred.mark()
         self.wishes = len(block.wishes) if block.wishes is not None else 0
         self.writes_refused = block.writes_refused
         self.settings = dict(settings)
@@ -440,7 +440,7 @@ class Block:
         else:
             self.catalog = self.base
         del self.garbage[found.garbage :]
-        self.deferred = found.deferred.copy()
+        self.deferred.back_to(found.deferred)
         if self.wishes is not None:
             self.wishes.back_to(found.wishes)
         self.writes_refused = found.writes_refused

@@ -217,15 +217,15 @@ class Nesting:
 
     def attempt(self, work: Callable[[], T], catches: Callable[[TxndbError], bool]) -> T | TxndbError:
         """What `work` gives; or its error if that is caught, with all that it did undone. That the transaction is lost
-        or the statement cancelled is never caught, nor what may come of a lost lock (rules K4, K7)."""
+        or the statement cancelled is never caught. Nor is any error once a lock is known to be lost (rule K7); a loss
+        that is not known yet fails the commit, as after any read."""
         with self.savepoint() as undo:
             try:
                 return work()
             except _CATCHABLE as error:
                 if isinstance(error, SessionTimeoutError) or not catches(error):
                     raise
-                if (true := wait(self.block.true_error(error))) is not error:
-                    raise true from None
+                self.block.check_lease()
                 undo()
                 return error
 
@@ -233,11 +233,10 @@ class Nesting:
     def savepoint(self) -> Iterator[Callable[[], None]]:
         """One without a name, and what goes back to it."""
         block, settings, queries = self.block, self.context.settings, self.session.queries
-        depth, deferred = len(block.savepoints), block.deferred
+        depth = len(block.savepoints)
 
         def undo() -> None:
             mark = block.rollback_to("")
-            block.deferred = deferred.become(block.deferred)  # the statements under way hold this one
             if (settings.values, settings.replaced) != (mark.settings, mark.local_settings):
                 settings.values, settings.replaced = dict(mark.settings), dict(mark.local_settings)
                 self.session.transactions.settings_changed()

@@ -1,0 +1,140 @@
+"""Functions, triggers, types and views under traffic: whatever a statement has used is what holds when it commits.
+
+A schema beside the tables of another workload. Triggers keep the total of its entries, and stamp each with what a
+function says. That function is replaced in one transaction with all stamps; writers reach it only through the trigger,
+and read no row that tells. Meanwhile the types of the entries' columns change, and other objects come and go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from txndb.errors import TxndbError
+from txndb.workloads.api import SqlClient
+
+_KEYS: Final = 6
+_STAMP: Final = "CREATE OR REPLACE FUNCTION books.stamp() RETURNS int RETURN {n}"
+_TOTALLED: Final = (
+    "CREATE CONSTRAINT TRIGGER totalled AFTER INSERT OR UPDATE OR DELETE ON books.entry INITIALLY {when} "
+    "FOR EACH ROW EXECUTE FUNCTION books.totalled()"
+)
+_SET_UP: Final = (
+    "CREATE SCHEMA books",
+    "CREATE TYPE books.state AS ENUM ('open')",
+    "CREATE TYPE books.copy AS (n int)",
+    "CREATE DOMAIN books.amount AS int CONSTRAINT allowed CHECK (VALUE >= 0)",
+    "CREATE SEQUENCE books.numbers",
+    "CREATE TABLE books.entry (k int PRIMARY KEY, n books.amount, stamp int, state books.state, copy books.copy, "
+    "span int4range, number bigint DEFAULT nextval('books.numbers'))",
+    "CREATE TABLE books.total AS SELECT 0 AS n, -1 AS banned",
+    "CREATE VIEW books.shown AS SELECT k, n FROM books.entry",
+    _STAMP,
+    "CREATE FUNCTION books.stamped() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.stamp := books.stamp(); "
+    "NEW.state := enum_last(NEW.state); NEW.copy.n := NEW.n; NEW.span := int4range(-1, NEW.n); RETURN NEW; END $$",
+    "CREATE TRIGGER stamped BEFORE INSERT OR UPDATE ON books.entry FOR EACH ROW EXECUTE FUNCTION books.stamped()",
+    # Were a lost transaction caught here, the total would lack an entry.
+    "CREATE FUNCTION books.totalled() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "
+    "UPDATE books.total SET n = n + coalesce(NEW.n, 0) - coalesce(OLD.n, 0); RETURN NULL; "
+    "EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN RETURN NULL; END $$",
+    _TOTALLED,
+    "CREATE PROCEDURE books.put(key int, amount int) LANGUAGE plpgsql AS $$ BEGIN "
+    "INSERT INTO books.entry VALUES (key, amount); "
+    "EXCEPTION WHEN unique_violation THEN UPDATE books.entry SET n = amount WHERE k = key; END $$",
+)
+_RESTAMP: Final = "UPDATE books.entry SET n = n"
+_CHANGES: Final = (
+    "CALL books.put({k}, {k} + {n} % 3)",
+    "INSERT INTO books.shown VALUES ({k}, {n} % 6) ON CONFLICT (k) DO UPDATE SET n = excluded.n",
+    "MERGE INTO books.entry USING (SELECT {k} AS key) s ON k = key "
+    "WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (key, {n} % 6)",
+)
+_DEFINITIONS: Final = (
+    (_STAMP, _RESTAMP),
+    (_STAMP, _RESTAMP),
+    ("DROP TRIGGER totalled ON books.entry", _TOTALLED),
+    ("ALTER TYPE books.state ADD VALUE IF NOT EXISTS 's{n}'", _RESTAMP),
+    ("ALTER TYPE books.copy DROP ATTRIBUTE IF EXISTS more, ADD ATTRIBUTE more text",),
+    (
+        "ALTER DOMAIN books.amount DROP CONSTRAINT allowed",
+        "ALTER DOMAIN books.amount ADD CONSTRAINT allowed CHECK (VALUE <> {k})",
+        "UPDATE books.total SET banned = {k}",
+    ),
+    ("CREATE OR REPLACE VIEW books.shown AS SELECT k, n FROM books.entry WHERE k > -{n} WITH CHECK OPTION",),
+    ("ALTER SEQUENCE books.numbers CACHE {n}",),
+    (
+        "DROP SCHEMA IF EXISTS reports CASCADE",
+        "CREATE SCHEMA reports",
+        "CREATE MATERIALIZED VIEW reports.kept AS TABLE books.shown",
+        "REFRESH MATERIALIZED VIEW reports.kept",
+    ),
+    (
+        "CREATE TEMPORARY TABLE aside ON COMMIT DROP AS TABLE books.shown",
+        "DELETE FROM books.shown",
+        "INSERT INTO books.shown TABLE aside",
+    ),
+)
+_DEFINING: Final = 0.35
+_EXPECTED: Final = ("23505", "23514")
+"""Two MERGEs of one key at READ COMMITTED, and the amount that the domain bans."""
+_WRONG: Final = (
+    "SELECT e::text FROM books.entry e, books.total t WHERE (stamp, state, (copy).n, upper(span), e.n <> banned) "
+    "IS DISTINCT FROM (books.stamp(), enum_last(state), e.n, e.n, true) "
+    "UNION ALL SELECT 'total ' || n FROM books.total WHERE n <> (SELECT coalesce(sum(n), 0) FROM books.shown) "
+    "UNION ALL SELECT 'number ' || number FROM books.entry GROUP BY number HAVING count(*) > 1"
+)
+
+
+class Books:
+    """The schema and what is done with it, drawn from a stream of its own."""
+
+    def __init__(self, rng: Random) -> None:
+        self.rng = rng
+        self.problems: list[str] = []
+
+    def _drawn(self, statements: Sequence[str]) -> list[str]:
+        rng = self.rng
+        k, n, when = rng.randrange(_KEYS), rng.randrange(1, 10_000), rng.choice(("DEFERRED", "IMMEDIATE"))
+        return [sql.format(k=k, n=n, when=when) for sql in statements]
+
+    async def set_up(self, client: SqlClient) -> None:
+        await _together(client, self._drawn(_SET_UP), "BEGIN")
+
+    async def change(self, client: SqlClient) -> None:
+        """A row, or a definition."""
+        rng = self.rng
+        defines = rng.random() < _DEFINING
+        statements = self._drawn(rng.choice(_DEFINITIONS) if defines else [rng.choice(_CHANGES)])
+        begin = "BEGIN" if defines else rng.choice(("", "BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"))
+
+        async def perform() -> None:
+            try:
+                await (
+                    _together(client, statements, begin)
+                    if begin
+                    else client.single(statements[0], writes=True)
+                )
+            except TxndbError as error:
+                if error.code not in _EXPECTED:
+                    raise
+                await client.leave()
+
+        await client.operation("book", None, statements[0], perform)
+
+    async def compare(self, client: SqlClient) -> None:
+        """Look for what the definitions of the moment do not explain."""
+
+        async def perform() -> None:
+            found = await client.transaction(lambda: client.statement(_WRONG), "BEGIN READ ONLY")
+            self.problems += [f"the books are wrong: {what}" for (what,) in found.rows]
+
+        await client.operation("books", None, None, perform)
+
+
+async def _together(client: SqlClient, statements: Sequence[str], begin: str) -> None:
+    async def run() -> None:
+        for sql in statements:
+            await client.statement(sql)
+
+    await client.transaction(run, begin)
