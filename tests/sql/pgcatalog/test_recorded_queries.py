@@ -218,7 +218,8 @@ def test_types_are_described_as_postgresql_does(reference: psycopg.Connection) -
 
     async def story() -> Text:
         session = await make_session()
-        names = ",".join(str(name) for (name,) in await texts(session, "select typname from pg_type"))
+        built_in = await texts(session, "select typname from pg_type where oid < 10000")  # no extension's
+        names = ",".join(str(name) for (name,) in built_in)
         found = await texts(session, query % names)
         return [(names,), *found]
 

@@ -56,7 +56,7 @@ class _Entry:
 
     def __init__(self, columns: Sequence[WireColumn]) -> None:
         self.columns = columns
-        self.shapes: dict[tuple[tuple[int, ...], str, str, int], Shape] = {}
+        self.shapes: dict[tuple[tuple[int, ...], str, str, object], Shape] = {}
 
 
 def spread(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
@@ -78,7 +78,9 @@ class Shapes:
     def __init__(self, types: TypeIO) -> None:
         self._types = types
         self._entries: dict[str, _Entry] = {}
-        self._decoders: dict[tuple[Sequence[int], tuple[int, ...], str, str], tuple[Decoder, ...]] = {}
+        self._decoders: dict[
+            tuple[Sequence[int], tuple[int, ...], str, str, object], tuple[Decoder, ...]
+        ] = {}
 
     def shape(
         self, sql: str, columns: Sequence[WireColumn], formats: tuple[int, ...], session: WireSession
@@ -91,7 +93,7 @@ class Shapes:
             if len(self._entries) >= CACHE_ENTRIES_MAX:
                 self._entries.clear()
             entry = self._entries[sql] = _Entry(columns)
-        key = (formats, time_zone, client_encoding, getattr(session.env, "float_digits", 1))
+        key = (formats, time_zone, client_encoding, getattr(session.env, "styles", None))
         shape = entry.shapes.get(key)
         if shape is None:
             shape = self._make(columns, formats, session)
@@ -131,7 +133,7 @@ class Shapes:
             return []
         parameters = session.parameters
         time_zone, client_encoding = parameters["TimeZone"], parameters["client_encoding"]
-        key = (tuple(oids), formats, time_zone, client_encoding)
+        key = (tuple(oids), formats, time_zone, client_encoding, getattr(session.env, "styles", None))
         decoders = self._decoders.get(key)
         if decoders is None:
             wide = spread(formats, len(oids))

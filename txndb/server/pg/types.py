@@ -1,7 +1,7 @@
 """The wire forms of SQL types for the PostgreSQL front door, from `txndb.sql.types`.
 
-Contexts are kept per time zone: the only session setting that shows in a value's text, but for floats that are to be
-cut. A text parameter such as 'now' reads the node's wall clock, since no transaction has begun when a Bind is decoded.
+Contexts are kept per time zone and styles, and are no session's own: what is made of them is shared by
+all. A text parameter such as 'now' reads the node's wall clock, since no transaction has begun when a Bind is decoded.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from txndb.server.pg.contract import Decoder, Encoder
 from txndb.sql.types.binio import binary_decoder, binary_encoder
-from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
+from txndb.sql.types.context import DEFAULT_CONTEXT, USUAL_STYLES, EvalContext, Styles
 from txndb.sql.types.core import TEXT, find_type, reads_names
 from txndb.sql.types.textio import text_decoder, text_encoder
-from txndb.sql.types.zones import zone_by_name
+from txndb.sql.types.zones import session_zone
 
 _EPOCH_2000_US: Final = 946_684_800 * 1_000_000
 _CONTEXTS_MAX: Final = 256
@@ -30,15 +30,17 @@ class SqlTypeIO:
     __slots__ = ("_contexts",)
 
     def __init__(self) -> None:
-        self._contexts: dict[str, EvalContext] = {}
+        self._contexts: dict[tuple[str, Styles], EvalContext] = {}
 
-    def _context(self, time_zone: str) -> EvalContext:
-        context = self._contexts.get(time_zone)
+    def _context(self, time_zone: str, env: Any) -> EvalContext:
+        styles = getattr(env, "styles", USUAL_STYLES)
+        context = self._contexts.get((time_zone, styles))
         if context is None:
             if len(self._contexts) >= _CONTEXTS_MAX:
                 self._contexts.clear()
-            context = EvalContext(zone=zone_by_name(time_zone), clock_us=_wall_clock_us)
-            self._contexts[time_zone] = context
+            context = EvalContext(zone=session_zone(time_zone), clock_us=_wall_clock_us)
+            context.styles = styles
+            self._contexts[time_zone, styles] = context
         return context
 
     def bound(self, type_oid: int) -> bool:
@@ -51,12 +53,11 @@ class SqlTypeIO:
         sql_type = find_type(type_oid) or TEXT
         if wire_format:
             return binary_encoder(sql_type, env if self.bound(type_oid) else DEFAULT_CONTEXT)
-        own = self.bound(type_oid) or getattr(env, "float_digits", 1) < 1
-        return text_encoder(sql_type, env if own else self._context(time_zone))
+        return text_encoder(sql_type, env if self.bound(type_oid) else self._context(time_zone, env))
 
     def decoder(self, type_oid: int, wire_format: int, time_zone: str, env: Any) -> Decoder:
         """The decoder of a parameter."""
         sql_type = find_type(type_oid) or TEXT
         if wire_format:
             return binary_decoder(sql_type, env if self.bound(type_oid) else DEFAULT_CONTEXT)
-        return text_decoder(sql_type, env if self.bound(type_oid) else self._context(time_zone))
+        return text_decoder(sql_type, env if self.bound(type_oid) else self._context(time_zone, env))

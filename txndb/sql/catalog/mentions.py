@@ -29,7 +29,7 @@ SELECT: Final = "SELECT "
 
 _PART: Final = r'(?:[A-Za-z_\u0080-\U0010ffff][\w$]*|"(?:[^"]|"")+")'
 _NAME: Final = re.compile(rf"{_PART}(?:\s*\.\s*{_PART})*")
-_STRING: Final = re.compile(r"'(?:[^']|'')*+'")
+_STRING: Final = re.compile(r"'(?>[^']|'')*+'")
 
 Kind = Literal["relation", "regclass", "type", "function"]
 

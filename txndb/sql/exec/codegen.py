@@ -397,7 +397,7 @@ def cannot_fail(cast: Call) -> bool:
     source, target = cast.args[0].type, cast.type
     if cast.name.startswith("relabel"):
         return True
-    if source.category != "N" or target.category != "N" or source.kind != "int" or target.typmod >= 0:
+    if source.oid not in (20, 21, 23) or target.oid not in (20, 21, 23, 700, 701, 1700) or target.typmod >= 0:
         return False
     return target.kind in ("decimal", "float") or target.length >= source.length
 

@@ -37,6 +37,8 @@ from txndb.sql.plan.physical import DeletePlan, UpdatePlan
 from txndb.sql.plan.planner import plan_statement
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.core import BOOL
+from txndb.sql.types.defined import DEFINITIONS
+from txndb.sql.types.ordering import key_form
 from txndb.txn.api import Lock, Txn
 
 KEYS_AT_ONCE: Final = 2048
@@ -258,7 +260,7 @@ class Reference:
         """A filter for where the rows are, when all are read: those with one of the first column's values."""
         position = self.columns[0]
         type_ = self.child.types[position]
-        if not self._alike or type_ is None or type_.oid == 1042 or len(gone) > FILTERED_KEYS_MAX:
+        if not self._alike or type_ is None or key_form(type_) or len(gone) > FILTERED_KEYS_MAX:
             return b""
         values = list({row[self._partner[position]] for row in gone.values()})
         count = 1 << (len(values) - 1).bit_length()
@@ -354,7 +356,8 @@ class Reference:
 def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
     """Whether equal values of the types have one form: all integers do, and all texts."""
     same_kind = child.kind == parent.kind and child.category == parent.category
-    return child.oid == parent.oid or (same_kind and child.category in "NS")
+    plain = child.oid not in DEFINITIONS and parent.oid not in DEFINITIONS  # unlike MONEY and CITEXT
+    return child.oid == parent.oid or (same_kind and plain and child.category in "NS")
 
 
 def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Any], Any] | None:

@@ -328,7 +328,7 @@ class ExprBinder:
         if node.test != "NULL":
             arg = self.bind_condition(node.arg, f"IS {'NOT ' if node.negated else ''}{node.test}")
             return IsTest(BOOL, arg, node.test, node.negated)
-        if isinstance(node.arg, ast.RowExpr):
+        if isinstance(node.arg, ast.RowExpr) and node.arg.items:
             parts = tuple(IsTest(BOOL, self.bind(i), "NULL", node.negated) for i in node.arg.items)
             return And(BOOL, parts) if len(parts) > 1 else parts[0]
         bound = self.bind(node.arg)
@@ -504,6 +504,10 @@ class ExprBinder:
         if not isinstance(call, Call) or len(call.args) != 2:
             raise FeatureNotSupportedError(
                 "this operator with ANY or ALL is not supported", position=position
+            )
+        if call.type.oid != BOOL.oid:
+            raise sql_error(
+                "42809", "op ANY/ALL (array) requires operator to yield boolean", position=position
             )
         if call.args[1] != probe:
             array = coerce(self.st, array, array_of(call.args[1].type.base), "i", position=position)

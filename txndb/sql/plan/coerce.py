@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import msgspec
+
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.parse import ast
@@ -19,6 +21,7 @@ from txndb.sql.plan.fields import all_fields, unless_null
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types import format_text, parse_text
 from txndb.sql.types.casts import Cast, Context, can_coerce, cannot_cast, find_cast
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     INTERVAL,
     RECORD,
@@ -34,9 +37,10 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.datetime.interval import fields_typmod
 from txndb.sql.types.functions import resolve
+from txndb.sql.types.functions.extensions import EXTENSION_NAMES
 
-_MOMENTS = frozenset((1082, 1114, 1184))
-"""date, timestamp and timestamptz: how they are read depends on the session and the time."""
+_MOMENTS = frozenset((1082, 1114, 1184, 3908, 3910, 3912, 4533, 4534, 4535))
+"""Dates, timestamps and their ranges: how they are read depends on the session and the time."""
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
 
 
@@ -73,11 +77,21 @@ def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, positio
     found = find_cast(source, target, _CONTEXTS[context])
     if found is None:
         raise _no_cast(source, target, context, position)
-    if st.moments is not None and isinstance(expr, Untyped) and target.oid in _MOMENTS and expr.position:
-        st.moments[expr.position] = format_text(
-            target, parse_text(target, expr.value, st.context), st.context
-        )
+    if isinstance(expr, Untyped) and (target.element or target.oid) in _MOMENTS and expr.position:
+        _note_moment(st, expr, target)
     return apply_cast(expr, target, found)
+
+
+def _note_moment(st: Statement, literal: Untyped, target: SqlType) -> None:
+    """In a text that is stored, a date or time keeps the meaning that it has now, for this session."""
+    if st.moments is None and st.stars is None:
+        return
+    value = _located(parse_text, literal.position)(target, literal.value, st.context)
+    text = format_text(target, value, EvalContext(zone=st.context.zone))
+    if st.moments is not None:
+        st.moments[literal.position] = text
+    if st.stars is not None:
+        st.stars[literal.position] = f"'{text}'"
 
 
 def _as_composite(st: Statement, row: Bound, target: SqlType, context: str, position: int) -> Bound:
@@ -238,6 +252,8 @@ def resolve_type_name(st: Statement, name: ast.TypeName) -> SqlType:
             message = f'type modifier is not allowed for type "{name.name}"'
             raise sql_error("42601", message, position=name.pos)
         return array_of(stored.base).with_typmod(stored.typmod) if name.array_dims else stored
+    if name.parts[:-1] == ("public",) and name.name in EXTENSION_NAMES:
+        name = msgspec.structs.replace(name, parts=name.parts[1:])
     if len(name.parts) > 1 and st.catalog.schema(name.parts[0], st.info.database_id) is not None:
         raise sql_error("42704", f'type "{".".join(name.parts)}" does not exist', position=name.pos)
     if len(name.parts) > 1 and name.parts[0] != "pg_catalog":

@@ -21,6 +21,7 @@ from txndb.sql.types.core import (
     BOOL,
     INT4,
     INT8,
+    MULTIRANGES,
     NAME,
     NUMERIC,
     RECORD,
@@ -29,11 +30,13 @@ from txndb.sql.types.core import (
     TIMESTAMPTZ,
     UNKNOWN,
     SqlType,
+    array_of,
     element_of,
     type_by_oid,
 )
 from txndb.sql.types.functions.jsonread import ROW_FUNCTIONS, row_reader
 from txndb.sql.types.functions.sets import SETS, resolve_set
+from txndb.sql.types.nested import multiranges
 from txndb.sql.types.ordering import compares, group_key
 
 BIT: Final = type_by_oid(bits.BIT)
@@ -231,7 +234,7 @@ def value_function(st: Statement, node: ast.SqlValueFunction) -> Bound:
     if name == "current_schema":
         return make_function(st, "current_schema", [], ())
     call = make_function(st, {"current_timestamp": "now"}.get(name, name), [], ())
-    if node.precision is not None and call.type.oid in (TIMESTAMP.oid, TIMESTAMPTZ.oid):
+    if node.precision is not None:
         return coerce(st, call, call.type.with_typmod(min(node.precision, 6)), "e")
     return call
 
@@ -348,6 +351,9 @@ def set_returning(
     if name in ROW_FUNCTIONS:
         message = 'a column definition list is required for functions returning "record"'
         raise sql_error("42601", message, position=position)
+    if name == "unnest" and len(args) == 1 and args[0].type.oid in MULTIRANGES:
+        one = type_by_oid(MULTIRANGES[args[0].type.oid])
+        args = [Call(array_of(one), "ranges of", (args[0],), multiranges.members)]
     if name in SETS:
         found = resolve_set(name, [a.type for a in args])
         given = [coerce(st, a, t, "i") for a, t in zip(args, found.arg_types, strict=True)]

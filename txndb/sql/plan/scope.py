@@ -91,7 +91,7 @@ class Statement:
         self.may_write = False
         """Whether it calls a volatile function of a user's."""
         self.stars: dict[int, str] | None = None
-        """While a view is defined: by its position, what each star stands for."""
+        """While a view is defined: by its position, what each star, date and time stands for."""
         self.is_top = True
         """Whether the WITH that is bound next is the statement's own."""
         self.changes: list[Change] = []

@@ -21,6 +21,7 @@ from txndb.sql.parse import ast, parse_one
 from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.scope import Scope, ScopeColumn, Statement
 
+_QUOTED: Final = re.compile(r"'(?>[^']|'')*+'")
 _STAR: Final = re.compile(r'(?:"(?:[^"]|"")*"|[^*"])*\*')
 
 
@@ -77,7 +78,7 @@ def without_stars(text: str, start: int, stars: dict[int, str]) -> str:
     at offset `start`."""
     for position, columns in sorted(stars.items(), reverse=True):
         at = position - 1 - start
-        found = _STAR.match(text, at)
+        found = (_QUOTED if columns.startswith("'") else _STAR).match(text, at)
         if found is not None:
             text = text[:at] + columns + text[found.end() :]
     return text.strip()

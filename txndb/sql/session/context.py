@@ -27,7 +27,7 @@ from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.session.waits import Waits
 from txndb.sql.types.core import SqlType
-from txndb.sql.types.zones import zone_by_name
+from txndb.sql.types.zones import session_zone
 
 EPOCH_2000_US: Final = 946_684_800_000_000
 
@@ -84,8 +84,9 @@ class SessionContext:
         self.waits = Waits(settings)
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
-        self.env.zone = zone_by_name(settings.get("TimeZone"))
-        self.env.float_digits = int(settings.get("extra_float_digits"))
+        self.env.zone = session_zone(settings.get("TimeZone"))
+        self.env.styles = settings.styles()
+        self.env.similarity_threshold = float(settings.get("pg_trgm.similarity_threshold"))
         path = [p.strip().strip('"') for p in settings.get("search_path").split(",")]
         path = [p for p in path if p and p != "$user"]
         self.info.search_path = (self.info.temporary, *path) if self.info.temporary else tuple(path)

@@ -96,7 +96,8 @@ class QueryRunner:
         columns = promised_columns(found, source)
         if not found.read_only and (self._queries.cursors or self._queries.portals):
             await self.settle(block)
-        x = self._context.exec_context(block, catalog, found.parameters(self._values(found, source, params)))
+        x = self._context.exec_context(block, catalog, ())
+        x.params = found.parameters(self._values(found, source, params))
         if in_pieces and found.may_be_long:
             answer = LongAnswer(block, found.stream(x), self._guard, self._transactions)
             rest = answer if await answer.gather() else None
@@ -109,7 +110,8 @@ class QueryRunner:
         return Result(_tag(found.kind, count), columns, rows, rest=rest)
 
     def _values(self, found: Executable, source: Source, params: Sequence[object]) -> Sequence[Any]:
-        """Parameters: the client's, then the literals lifted from the text, read by the types they turned out to be."""
+        """Parameters: the client's, then the literals lifted from the text, read by the types they turned out to be.
+        The statement's context is made before: 'now' is its time."""
         if not source.literals:
             if len(params) < len(found.param_types):
                 raise sql_error(
@@ -149,7 +151,8 @@ class QueryRunner:
         catalog = await block.current_catalog(past=True)
         past = self._planner.executable(catalog, source, block)
         columns = promised_columns(past, source)
-        x = self._context.exec_context(block, catalog, past.parameters(self._values(past, source, params)))
+        x = self._context.exec_context(block, catalog, ())
+        x.params = past.parameters(self._values(past, source, params))
         count, rows = await past.run(x)
         return Result(_tag(past.kind, count), columns, rows)
 
@@ -214,7 +217,8 @@ class QueryRunner:
             block.write_txn("DECLARE CURSOR … FOR UPDATE")
         if found.plan.may_write:
             await self.settle(block)
-        x = self._context.exec_context(block, catalog, found.parameters(self._values(found, inner, params)))
+        x = self._context.exec_context(block, catalog, ())
+        x.params = found.parameters(self._values(found, inner, params))
         made = Cursor(
             block, found.stream(x), columns_of(found) or (), scroll=bool(node.scroll), hold=node.hold
         )

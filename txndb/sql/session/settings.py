@@ -10,11 +10,12 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse.keywords import words
+from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
-from txndb.sql.types.zones import fixed_zone, zone_by_name
+from txndb.sql.types.zones import fixed_zone, session_zone
 
 _DURATION = re.compile(
-    r"\s*+([-+]?(?:0[xX][0-9a-fA-F]++|(?:\d++(?:\.\d*+)?+|\.\d++)(?:[eE][-+]?\d++)?))\s*+([A-Za-z]*+)\s*+\Z",
+    r"\s*+([-+]?(?:0[xX][0-9a-fA-F]++|(?:\d++(?>\.\d*+)?+|\.\d++)(?:[eE][-+]?\d++)?))\s*+([A-Za-z]*+)\s*+\Z",
     re.ASCII,
 )
 _UNIT_MS: Final = {"us": 0.001, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
@@ -103,7 +104,7 @@ def _zone(name: str, value: str) -> str:
         seconds = round(float(value) * 3600)
         if abs(seconds) <= 168 * 3600:
             return fixed_zone(seconds).name
-    return zone_by_name(value).name
+    return session_zone(value).name
 
 
 def _encoding(name: str, value: str) -> str:
@@ -117,22 +118,23 @@ def _encoding(name: str, value: str) -> str:
     return found.name
 
 
-_DATE_STYLES: Final = words(
-    "ISO SQL POSTGRES GERMAN DEFAULT MDY DMY YMD US NONEURO NONEUROPEAN EURO EUROPEAN"
-)
+_DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
+_DATE_ORDERS: Final = {
+    "ymd": "YMD",
+    **dict.fromkeys(("dmy", "euro", "european"), "DMY"),
+    **dict.fromkeys(("mdy", "us", "noneuro", "noneuropean"), "MDY"),
+}
 
 
-def _date_style(name: str, value: str) -> str:
-    words = [w.strip().upper() for w in value.split(",")]
-    if not _DATE_STYLES.issuperset(words):
+def _date_style(value: str, before: str) -> str:
+    """A style and an order; what is not named stays."""
+    given = {word.strip().lower() for word in value.split(",")}
+    styles = {_DATE_STYLES[word] for word in given if word in _DATE_STYLES}
+    orders = {_DATE_ORDERS[word] for word in given if word in _DATE_ORDERS}
+    if len(styles) > 1 or len(orders) > 1 or given - {"default", *_DATE_STYLES, *_DATE_ORDERS}:
         raise sql_error("22023", f'invalid value for parameter "DateStyle": "{value}"')
-    if words[0] not in ("ISO", "DEFAULT", "MDY", "DMY", "YMD"):
-        raise sql_error(
-            "0A000", f'DateStyle "{value}" is not supported', hint="Dates are shown in ISO style."
-        )
-    if any(w in ("DMY", "YMD", "EUROPEAN") for w in words):
-        raise sql_error("0A000", f'DateStyle "{value}" is not supported', hint="The order is MDY.")
-    return "ISO, MDY"
+    style, order = ("ISO, MDY" if "default" in given else before).split(", ")
+    return f"{min(styles, default=style)}, {min(orders, default='DMY' if 'German' in styles else order)}"
 
 
 MESSAGE_LEVELS: Final = {
@@ -172,12 +174,12 @@ class Parameter(msgspec.Struct, frozen=True):
 _LIST: Final = (
     Parameter("application_name", "", _any, True),
     Parameter("backslash_quote", "safe_encoding"),
-    Parameter("bytea_output", "hex", _only("hex")),
+    Parameter("bytea_output", "hex", _only("hex", "escape")),
     Parameter("check_function_bodies", "on", _bool),
     Parameter("session_replication_role", "origin", _only("origin", "replica", "local")),
     Parameter("client_encoding", "UTF8", _encoding, True),
     Parameter("client_min_messages", "notice", _level),
-    Parameter("DateStyle", "ISO, MDY", _date_style, True),
+    Parameter("DateStyle", "ISO, MDY", reported=True),
     Parameter("default_table_access_method", "heap"),
     Parameter("default_tablespace", "", _only("", "pg_default")),
     Parameter("default_transaction_isolation", "serializable", _isolation),
@@ -189,7 +191,7 @@ _LIST: Final = (
     Parameter("idle_session_timeout", "0", _duration),
     Parameter("in_hot_standby", "off", _bool, True, True),
     Parameter("integer_datetimes", "on", _bool, True, True),
-    Parameter("IntervalStyle", "postgres", _only("postgres"), True),
+    Parameter("IntervalStyle", "postgres", _only("postgres", "postgres_verbose", "iso_8601"), True),
     Parameter("jit", "off", _bool),
     Parameter("lc_collate", "C", fixed=True),
     Parameter("lc_ctype", "C.UTF-8", fixed=True),
@@ -200,6 +202,7 @@ _LIST: Final = (
     Parameter("lock_timeout", "0", _duration),
     Parameter("max_identifier_length", "63", fixed=True),
     Parameter("max_index_keys", "32", fixed=True),
+    Parameter("pg_trgm.similarity_threshold", "0.3", _number),
     Parameter("row_security", "on", _bool),
     Parameter("search_path", '"$user", public'),
     Parameter("server_encoding", "UTF8", reported=True, fixed=True),
@@ -239,11 +242,29 @@ _PLANNER: Final = (
     Parameter("max_parallel_workers_per_gather", "2", _integer),
     Parameter("random_page_cost", "4", _number),
     Parameter("seq_page_cost", "1", _number),
+    Parameter("constraint_exclusion", "partition"),
+    Parameter("cursor_tuple_fraction", "0.1", _number),
+    Parameter("default_toast_compression", "pglz"),
+    Parameter("effective_io_concurrency", "1", _integer),
+    Parameter("force_parallel_mode", "off"),
+    Parameter("geqo_threshold", "12", _integer),
+    Parameter("hash_mem_multiplier", "2", _number),
+    Parameter("jit_above_cost", "100000", _number),
+    Parameter("max_parallel_maintenance_workers", "2", _integer),
+    Parameter("max_parallel_workers", "8", _integer),
+    Parameter("min_parallel_index_scan_size", "512kB"),
+    Parameter("min_parallel_table_scan_size", "8MB"),
+    Parameter("parallel_leader_participation", "on", _bool),
+    Parameter("parallel_setup_cost", "1000", _number),
+    Parameter("parallel_tuple_cost", "0.1", _number),
+    Parameter("plan_cache_mode", "auto"),
+    Parameter("temp_buffers", "8MB"),
+    Parameter("vacuum_cost_delay", "0", _duration),
 )
 """What programs set to guide PostgreSQL's planner: taken, for no answer depends on it, and without effect."""
 
 PARAMETERS: Final = {p.name.lower(): p for p in (*_LIST, *_PLANNER)}
-_DURATIONS: Final = frozenset(p.name.lower() for p in _LIST if p.read is _duration)
+_DURATIONS: Final = frozenset(name for name, p in PARAMETERS.items() if p.read is _duration)
 
 
 class Settings:
@@ -285,7 +306,15 @@ class Settings:
             raise sql_error("55P02", f'parameter "{found.name}" cannot be changed')
         if key == "standard_conforming_strings" and _bool(name, value) == "off":
             raise sql_error("0A000", "standard_conforming_strings = off is not supported")
+        if key == "datestyle":
+            return _date_style(value, self.get(key))
         return found.read(found.name, value)
+
+    def styles(self) -> Styles:
+        """How values are written."""
+        date, order = self.get("datestyle").split(", ")
+        digits = int(self.get("extra_float_digits"))
+        return Styles(date, order, self.get("intervalstyle"), self.get("bytea_output"), min(digits, 1))
 
     def set(self, name: str, value: str | None) -> None:
         """Set, or with None reset to the default."""

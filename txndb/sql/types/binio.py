@@ -16,6 +16,7 @@ from txndb.encoding.values import with_bounds
 from txndb.errors import sql_error
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
+    MULTIRANGES,
     RANGE_ELEMENTS,
     USER_TYPES,
     SqlType,
@@ -27,7 +28,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.interval import Interval
 from txndb.sql.types.defined import DEFINITIONS
-from txndb.sql.types.nested import ranges
+from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import Record, class_of, field_types
 from txndb.sql.types.numeric.decimals import (
     DIGITS_BEFORE_POINT_MAX,
@@ -246,6 +247,8 @@ def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Enc
         return found
     if sql_type.oid == 18:  # "char": one byte, also where there is no character
         return lambda value: value.encode() or b"\0"
+    if sql_type.oid in MULTIRANGES:
+        return partial(_encode_multirange, binary_encoder(type_by_oid(MULTIRANGES[sql_type.oid])))
     if sql_type.oid in RANGE_ELEMENTS:
         encode_bound = binary_encoder(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
         return lambda value: _encode_range(value, encode_bound)
@@ -282,6 +285,8 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
     found = _DECODERS.get(sql_type.oid)
     if found is not None:
         return found
+    if sql_type.oid in MULTIRANGES:
+        return partial(_decode_multirange, binary_decoder(type_by_oid(MULTIRANGES[sql_type.oid])))
     if sql_type.oid in RANGE_ELEMENTS:
         decode_bound = binary_decoder(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
         return lambda data: _decode_range(sql_type.oid, data, decode_bound)
@@ -307,6 +312,22 @@ def _encode_range(value: str, encode: Encoder) -> bytes:
     flags |= _LOWER_INFINITE * (found.lower is None) | _UPPER_INFINITE * (found.upper is None)
     bounds = [encode(bound) for bound in (found.lower, found.upper) if bound is not None]
     return bytes((flags,)) + b"".join(_INT4.pack(len(bound)) + bound for bound in bounds)
+
+
+def _encode_multirange(encode: Encoder, value: str) -> bytes:
+    """How many ranges, then each with its length."""
+    parts = list(map(encode, multiranges.members(value)))
+    return _INT4.pack(len(parts)) + b"".join(_INT4.pack(len(part)) + part for part in parts)
+
+
+def _decode_multirange(decode: Decoder, data: bytes) -> str:
+    found, at = [], 4
+    while at < len(data):
+        start, at = at + 4, at + 4 + int.from_bytes(data[at : at + 4], "big")
+        found.append(decode(data[start:at]))
+    if at != len(data) or data[:4] != _INT4.pack(len(found)):
+        _bad("multirange")
+    return multiranges.make(found)
 
 
 def _decode_range(oid: int, data: bytes, decode: Decoder) -> str:

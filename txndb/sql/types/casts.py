@@ -19,6 +19,7 @@ from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
+    MULTIRANGES,
     RANGE_ELEMENTS,
     RECORD,
     REG_OIDS,
@@ -34,6 +35,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.definition import Context as Context
+from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.textio import text_formatter, text_parser, to_single
 from txndb.sql.types.typmods import typmod_applier
@@ -227,6 +229,7 @@ _TABLE: Final[dict[tuple[int, int], tuple[Context, Convert | None, str | None, s
     **{(20, r): ("implicit", oid_of_int8, None, None) for r in sorted(REG_OIDS)},
     **{(r, 23): ("assignment", int4_of_oid, None, None) for r in sorted(REG_OIDS)},
     **{(r, 20): ("assignment", None, None, None) for r in sorted(REG_OIDS)},
+    **{(one, oid): ("explicit", multiranges.of, None, None) for oid, one in MULTIRANGES.items()},
     (24, 2202): ("implicit", None, None, None),
     (2202, 24): ("implicit", None, None, None),
     (22, 1005): ("implicit", vector_to_array, None, None),
@@ -246,7 +249,7 @@ _FITTED: Final = {
 _TEXT_NEEDS_SESSION: Final = (
     frozenset((1082, 1114, 1184)) | REG_OIDS | {oid for oid, d in DEFINITIONS.items() if d.reads_session}
 )
-_OUTPUT_NEEDS_SESSION: Final = frozenset((700, 701, 1184, 2249)) | REG_OIDS
+_OUTPUT_NEEDS_SESSION: Final = frozenset((17, 700, 701, 1082, 1114, 1184, 1186, 2249)) | REG_OIDS
 
 
 @lru_cache(maxsize=4096)
@@ -292,7 +295,7 @@ def _base_cast(source: SqlType, target: SqlType, context: Context) -> Cast | Non
 
 def _reads_session(sql_type: SqlType) -> bool:
     """Whether texts of a type need the catalogue, or the time zone as those of tstzrange do."""
-    return reads_names(sql_type) or (sql_type.element or sql_type.oid) in RANGE_ELEMENTS
+    return reads_names(sql_type) or (sql_type.element or sql_type.oid) in RANGE_ELEMENTS | MULTIRANGES
 
 
 def _input_cast(target: SqlType) -> Cast | None:

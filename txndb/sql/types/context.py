@@ -8,7 +8,7 @@ Invariant: times are microseconds since 2000-01-01 00:00 UTC (the representation
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from txndb.errors import InternalError
 from txndb.sql.types.zones import UTC, Zone
@@ -36,6 +36,20 @@ class Names(Protocol):
         """The label of a value."""
 
 
+class Styles(NamedTuple):
+    """The settings, beside the time zone, on which texts of values depend."""
+
+    date: str = "ISO"
+    order: str = "MDY"
+    interval: str = "postgres"
+    bytea: str = "hex"
+    float_digits: int = 1
+    """extra_float_digits: below 1 floats lose digits."""
+
+
+USUAL_STYLES = Styles()
+
+
 def _no_clock() -> int:
     raise InternalError("this evaluation context has no clock")
 
@@ -54,14 +68,15 @@ class EvalContext:
     __slots__ = (
         "clock_us",
         "database",
-        "float_digits",
         "names",
         "random",
         "random_bytes",
         "routines",
         "schema",
         "session",
+        "similarity_threshold",
         "statement_time_us",
+        "styles",
         "txn_time_us",
         "user",
         "zone",
@@ -83,8 +98,8 @@ class EvalContext:
         session: object = None,
     ) -> None:
         self.zone = zone
-        self.float_digits = 1
-        """The setting extra_float_digits: below 1 floats lose digits."""
+        self.styles = USUAL_STYLES
+        self.similarity_threshold = 0.3
         self.txn_time_us = txn_time_us
         self.statement_time_us = statement_time_us
         self.clock_us = clock_us

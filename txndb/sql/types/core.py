@@ -123,6 +123,12 @@ _SCALARS: Final = (
     (4089, "regnamespace", "int", 4, "N", False, 4090),
     (4096, "regrole", "int", 4, "N", False, 4097),
     (4191, "regcollation", "int", 4, "N", False, 4192),
+    (4451, "int4multirange", "str", -1, "R", False, 6150),
+    (4532, "nummultirange", "str", -1, "R", False, 6151),
+    (4533, "tsmultirange", "str", -1, "R", False, 6152),
+    (4534, "tstzmultirange", "str", -1, "R", False, 6153),
+    (4535, "datemultirange", "str", -1, "R", False, 6155),
+    (4536, "int8multirange", "str", -1, "R", False, 6157),
     (5077, "anycompatible", "any", 4, "P", False, 0),
     (5078, "anycompatiblearray", "array", -1, "P", False, 0),
 )
@@ -228,6 +234,8 @@ def row_type(fields: Iterable[tuple[SqlType, str]]) -> SqlType:
 
 RANGE_ELEMENTS: Final = {3904: 23, 3906: 1700, 3908: 1114, 3910: 1184, 3912: 1082, 3926: 20}
 """The range types, and what they are ranges of."""
+MULTIRANGES: Final = {4451: 3904, 4532: 3906, 4533: 3908, 4534: 3910, 4535: 3912, 4536: 3926}
+"""The multirange types, and their ranges'."""
 
 REG_OIDS: Final = frozenset((24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191))
 """The oid-like types whose text form is a catalogue name."""

@@ -1,4 +1,4 @@
-"""The types that are defined by one record each: times of day, JSON, network addresses, bit strings."""
+"""The types that are defined by one record each."""
 
 from __future__ import annotations
 
@@ -6,13 +6,15 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from txndb.errors import sql_error
-from txndb.sql.types import bits, network
+from txndb.sql.types import bits, hardware, network
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar, clock
 from txndb.sql.types.definition import CastRow, TypeDefinition
-from txndb.sql.types.json import path as jsonpath
+from txndb.sql.types.json import pathtext as jsonpath
 from txndb.sql.types.json import scalars as jsonscalars
 from txndb.sql.types.json import text as jsontext
+from txndb.sql.types.numeric import money
+from txndb.sql.types.text.lettercase import lower
 
 TEMPORAL_PRECISION_MAX: Final = 6
 _SESSION: Final = "session"
@@ -58,6 +60,12 @@ def _utf8(data: bytes) -> str:
         return str(data, "utf-8")
     except UnicodeDecodeError:
         raise sql_error("22021", 'invalid byte sequence for encoding "UTF8"') from None
+
+
+def _without_zero(text: str) -> str:
+    if "\0" in text:
+        raise sql_error("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
+    return text
 
 
 def _decode_jsonb(data: bytes) -> str:
@@ -236,5 +244,44 @@ _VARBIT: Final = _bit_type(
     bits.VARBIT, 1563, "varbit", "bit varying", bits.fit_varbit, (CastRow(bits.VARBIT, bits.BIT, "implicit"),)
 )
 
-_ALL: Final = (JSON, _CIDR, _INET, TIME, TIMETZ, _BIT, _VARBIT, JSONB, JSONPATH)
+CITEXT: Final = 13900
+CITEXTS: Final = 13901
+"""PostgreSQL gives an extension's types no fixed oids."""
+_CITEXT: Final = TypeDefinition(
+    oid=CITEXT,
+    array=CITEXTS,
+    name="citext",
+    kind="str",
+    category="S",
+    parse=lambda text, ctx: _without_zero(text),
+    format=_identity,
+    encode=str.encode,
+    decode=lambda data: _without_zero(_utf8(data)),
+    order=lower,
+    key=("str", lower),
+    casts=(
+        CastRow(CITEXT, 25, "implicit"),
+        CastRow(CITEXT, 1043, "implicit"),
+        CastRow(CITEXT, 1042, "assignment"),
+        CastRow(CITEXT, 19, "assignment", lambda value: value.encode()[:63].decode(errors="ignore")),
+        *(CastRow(source, CITEXT, "assignment") for source in (19, 25, 1043)),
+        CastRow(1042, CITEXT, "assignment", lambda value: value.rstrip(" ")),
+        CastRow(16, CITEXT, "assignment", lambda value: "true" if value else "false"),
+    ),
+)
+
+_ALL: Final = (
+    JSON,
+    _CIDR,
+    _INET,
+    TIME,
+    TIMETZ,
+    _BIT,
+    _VARBIT,
+    JSONB,
+    JSONPATH,
+    _CITEXT,
+    money.TYPE,
+    *hardware.TYPES,
+)
 DEFINITIONS: Final = {definition.oid: definition for definition in _ALL}

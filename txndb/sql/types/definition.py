@@ -12,6 +12,8 @@ import msgspec
 from txndb.sql.types.context import EvalContext
 
 Context = Literal["implicit", "assignment", "explicit"]
+Row = tuple[str, tuple[int, ...], int, Callable[..., Any]]
+"""A strict operator or function: its name, the types of its arguments and result, and what it does."""
 
 
 class CastRow(msgspec.Struct, frozen=True):

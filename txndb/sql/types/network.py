@@ -10,9 +10,10 @@ import struct
 from collections.abc import Callable
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.sql.types.definition import Row
 
 _HEADER: Final = struct.Struct("!4B")
 _FAMILIES: Final = {4: 2, 6: 3}
@@ -33,8 +34,16 @@ def parts(value: str) -> tuple[Host, int]:
     return found, int(mask) if mask else found.max_prefixlen
 
 
+def _spelled(host: Host) -> str:
+    """An IPv4 address inside an IPv6 one is written with dots, whatever the version of Python does."""
+    high, low = divmod(int(host), 1 << 32)
+    if host.version == 6 and (high == 0xFFFF or (high == 0 and low > 0xFFFF)):
+        return f"::{'ffff:' if high else ''}{IPv4Address(low)}"
+    return str(host)
+
+
 def _text(host: Host, mask: int, *, cidr: bool = False) -> str:
-    return f"{host}/{mask}" if cidr or mask != host.max_prefixlen else str(host)
+    return f"{_spelled(host)}/{mask}" if cidr or mask != host.max_prefixlen else _spelled(host)
 
 
 def parse_inet(text: str) -> str:
@@ -120,13 +129,12 @@ def decoder(*, cidr: bool) -> Callable[[bytes], str]:
 
 def show(value: str) -> str:
     """As text: the mask is always there."""
-    host, mask = parts(value)
-    return f"{host}/{mask}"
+    return _text(*parts(value), cidr=True)
 
 
 def host(value: str) -> str:
     """The address without its mask."""
-    return str(parts(value)[0])
+    return _spelled(parts(value)[0])
 
 
 def mask_length(value: str) -> int:
@@ -173,7 +181,7 @@ def abbreviate_cidr(value: str) -> str:
     """abbrev(cidr): bytes beyond the mask are left out."""
     address, mask = parts(value)
     if address.version == 6:
-        return f"{address}/{mask}"
+        return show(value)
     return ".".join(str(address).split(".")[: max((mask + 7) // 8, 1)]) + f"/{mask}"
 
 
@@ -188,6 +196,15 @@ def set_mask_length(value: str, mask: int) -> str:
 
 def same_family(a: str, b: str) -> bool:
     return family(a) == family(b)
+
+
+def merge(a: str, b: str) -> str:
+    """inet_merge: the least network that holds both."""
+    if not same_family(a, b):
+        raise sql_error("22023", "cannot merge addresses from different families")
+    (one, one_mask), (other, other_mask) = parts(a), parts(b)
+    mask = min(one_mask, other_mask, one.max_prefixlen - (int(one) ^ int(other)).bit_length())
+    return _text(_masked(one, mask), mask, cidr=True)
 
 
 def _within(a: str, b: str, *, strict: bool) -> bool:
@@ -261,7 +278,6 @@ def inverted(value: str) -> str:
 
 INET: Final = 869
 CIDR: Final = 650
-Row = tuple[str, tuple[int, ...], int, Callable[..., Any]]
 OPERATORS: Final[tuple[Row, ...]] = (
     ("<<", (INET, INET), 16, within),
     ("<<=", (INET, INET), 16, within_or_equal),
@@ -288,5 +304,6 @@ FUNCTIONS: Final[tuple[Row, ...]] = (
     ("abbrev", (CIDR,), 25, abbreviate_cidr),
     ("set_masklen", (INET, 23), INET, set_mask_length),
     ("set_masklen", (CIDR, 23), CIDR, lambda value, mask: network(set_mask_length(value, mask))),
+    ("inet_merge", (INET, INET), CIDR, merge),
     ("inet_same_family", (INET, INET), 16, same_family),
 )

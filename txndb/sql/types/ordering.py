@@ -19,10 +19,10 @@ from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
 from txndb.sql.types.arithmetic import float_sort_key
 from txndb.sql.types.casts import strip_blanks
-from txndb.sql.types.core import SqlType, element_of
+from txndb.sql.types.core import MULTIRANGES, SqlType, element_of
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.defined import DEFINITIONS
-from txndb.sql.types.nested import ranges
+from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import field_types
 from txndb.sql.types.numeric import decimals
 
@@ -44,7 +44,7 @@ def sort_key(sql_type: SqlType) -> Key | None:
     if sql_type.oid in DEFINITIONS:
         return DEFINITIONS[sql_type.oid].order
     if sql_type.category == "R":
-        return ranges.order_key
+        return multiranges.order_key if sql_type.oid in MULTIRANGES else ranges.order_key
     return record_key if sql_type.kind == "record" else None
 
 
@@ -61,7 +61,7 @@ def group_key(sql_type: SqlType) -> Key | None:
     if sql_type.oid in DEFINITIONS:
         return DEFINITIONS[sql_type.oid].order
     if sql_type.category == "R":
-        return ranges.order_key
+        return multiranges.order_key if sql_type.oid in MULTIRANGES else ranges.order_key
     return record_key if sql_type.kind == "record" else None
 
 
@@ -84,7 +84,7 @@ def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
         assert element is not None
         return "bytes", _array_form(element)
     if sql_type.category == "R":
-        return "bytes", ranges.key_form
+        return "bytes", multiranges.key_form if sql_type.oid in MULTIRANGES else ranges.key_form
     definition = DEFINITIONS.get(sql_type.oid)
     return None if definition is None else definition.key
 

@@ -15,8 +15,9 @@ from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.types.blanks import BLANKS
-from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
+from txndb.sql.types.context import DEFAULT_CONTEXT, USUAL_STYLES, EvalContext
 from txndb.sql.types.core import (
+    MULTIRANGES,
     NAME_BYTES_MAX,
     RANGE_ELEMENTS,
     REG_OIDS,
@@ -28,7 +29,9 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.datetime import calendar, interval
 from txndb.sql.types.datetime import parse as dateparse
+from txndb.sql.types.datetime import styles as datestyles
 from txndb.sql.types.defined import DEFINITIONS
+from txndb.sql.types.nested import multiranges
 from txndb.sql.types.nested.arraytext import (
     format_array,
     format_record,
@@ -47,7 +50,7 @@ Formatter = Callable[[Any], str]
 # The quantifiers are possessive: a text of a million digits that ends badly is refused in one pass, not in as many.
 _INTEGER: Final = re.compile(r"\s*+([+-]?)(?=[0-9])0*+([0-9]*+)\s*+\Z", re.ASCII)
 _FLOAT: Final = re.compile(
-    r"\s*+[+-]?(?:[0-9]++(?:\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\s*+\Z", re.ASCII
+    r"\s*+[+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\s*+\Z", re.ASCII
 )
 _FLOAT_SPECIAL: Final = {
     "nan": float("nan"),
@@ -177,6 +180,8 @@ def parse_name(text: str, ctx: EvalContext) -> str:
 
 
 def parse_char_internal(text: str, ctx: EvalContext) -> str:
+    if re.fullmatch(r"\\[01][0-7]{2}", text):
+        return chr(int(text[1:], 8)).strip("\0")
     return text[:1]
 
 
@@ -327,6 +332,9 @@ def _base_parser(sql_type: SqlType) -> Parser:
         return _reg_parser(sql_type.name)
     if sql_type.category == "E":
         return _enum_parser(sql_type.oid)
+    if sql_type.oid in MULTIRANGES:
+        parse_one = text_parser(type_by_oid(MULTIRANGES[sql_type.oid]))
+        return lambda text, ctx: multiranges.parse(text, lambda one: parse_one(one, ctx))
     if sql_type.oid in RANGE_ELEMENTS:
         parse_bound = text_parser(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
         return lambda text, ctx: parse_range(sql_type.oid, text, lambda bound: parse_bound(bound, ctx))
@@ -414,11 +422,28 @@ _FORMATTERS: Final[dict[int, Formatter]] = {
 }
 
 
+def _styled(oid: int, ctx: EvalContext) -> Formatter | None:
+    """The output function of a type whose text the session's settings have changed."""
+    styles = ctx.styles
+    if oid in (700, 701) and styles.float_digits < 1:
+        return _rounded_formatter((6 if oid == 700 else 15) + styles.float_digits)
+    if oid == 1082 and styles.date != "ISO":
+        return partial(datestyles.format_date, styles)
+    if oid in (1114, 1184) and styles.date != "ISO":
+        return partial(datestyles.format_timestamp, styles, ctx.zone if oid == 1184 else None)
+    if oid == 1186 and styles.interval != "postgres":
+        return datestyles.iso_interval if styles.interval == "iso_8601" else datestyles.verbose_interval
+    if oid == 17 and styles.bytea == "escape":
+        return lambda value: value.decode("latin-1").translate(_BYTE_ESCAPES)
+    return None
+
+
+_BYTE_ESCAPES: Final = {code: f"\\{code:03o}" for code in range(256) if not 32 <= code < 127} | {92: "\\\\"}
+
+
 def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Formatter:
     """The output function of a type, for one session (its time zone, its catalogue)."""
-    if ctx.float_digits < 1 and sql_type.kind == "float":
-        return _rounded_formatter((6 if sql_type.oid == 700 else 15) + ctx.float_digits)
-    found = _FORMATTERS.get(sql_type.oid)
+    found = (ctx.styles != USUAL_STYLES and _styled(sql_type.oid, ctx)) or _FORMATTERS.get(sql_type.oid)
     if found is not None:
         return found
     if sql_type.oid == 1184:
@@ -427,6 +452,9 @@ def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> For
         return lambda value: format_record(_field_texts(value, ctx))
     if sql_type.oid in REG_OIDS:
         return _reg_formatter(sql_type, ctx)
+    if sql_type.oid in MULTIRANGES:
+        show = text_formatter(type_by_oid(MULTIRANGES[sql_type.oid]), ctx)
+        return lambda value: "{" + ",".join(map(show, multiranges.members(value))) + "}"
     if sql_type.oid in RANGE_ELEMENTS:
         show = text_formatter(type_by_oid(RANGE_ELEMENTS[sql_type.oid]), ctx)
         return lambda value: format_range(value, show)
@@ -481,7 +509,7 @@ _ENCODERS: Final[dict[int, Callable[[Any], bytes]]] = {
 def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[Any], bytes]:
     """Value to the bytes of the text format. Not for NULL."""
     found = _ENCODERS.get(sql_type.oid)
-    if found is not None:
+    if found is not None and ctx.styles.bytea == "hex":
         return found
     formatter = text_formatter(sql_type, ctx)
     if formatter is str:

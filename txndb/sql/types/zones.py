@@ -10,12 +10,15 @@ Signs: in a value (`12:00+02`) a positive offset is east; in a zone *name* (`AT 
 from __future__ import annotations
 
 import re
+import struct
 from datetime import datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
+from io import BytesIO
 from typing import Final
 from zoneinfo import ZoneInfo
 
 from txndb.errors import sql_error
+from txndb.sql.types.zonenames import ABBREVIATIONS, CHANGING
 
 _EPOCH: Final = datetime(2000, 1, 1)
 _EPOCH_UTC: Final = datetime(2000, 1, 1, tzinfo=timezone.utc)  # noqa: UP017
@@ -78,46 +81,21 @@ def _offset_seconds(moment: datetime) -> int:
     return 0 if delta is None else delta.days * 86_400 + delta.seconds
 
 
-ABBREVIATIONS: Final = {
-    "utc": 0,
-    "gmt": 0,
-    "z": 0,
-    "zulu": 0,
-    "ut": 0,
-    "wet": 0,
-    "bst": 3600,
-    "cet": 3600,
-    "west": 3600,
-    "met": 3600,
-    "cest": 7200,
-    "eet": 7200,
-    "mest": 7200,
-    "ist": 7200,
-    "sast": 7200,
-    "eest": 10_800,
-    "msk": 10_800,
-    "msd": 14_400,
-    "jst": 32_400,
-    "kst": 32_400,
-    "aest": 36_000,
-    "aedt": 39_600,
-    "nzst": 43_200,
-    "nzdt": 46_800,
-    "ast": -14_400,
-    "adt": -10_800,
-    "est": -18_000,
-    "edt": -14_400,
-    "cst": -21_600,
-    "cdt": -18_000,
-    "mst": -25_200,
-    "mdt": -21_600,
-    "pst": -28_800,
-    "pdt": -25_200,
-    "akst": -32_400,
-    "akdt": -28_800,
-    "hst": -36_000,
-}
+class _WinterTime(Zone):
+    """A zone's time without its summers: MSK, beside which there was MSD."""
 
+    __slots__ = ()
+
+    def offset_at(self, instant_us: int) -> int:
+        instant = _EPOCH_UTC + timedelta(microseconds=_into_range(instant_us))
+        summer = instant.astimezone(self._info).dst() or timedelta()
+        return super().offset_at(instant_us) - summer.seconds
+
+    def offset_of_local(self, local_us: int) -> int:
+        return self.offset_at(local_us - super().offset_of_local(local_us) * 1_000_000)
+
+
+_WITH_SUMMER: Final = re.compile(r"[A-Z]{3,}[+-]?[0-9:]+[A-Z]{3,}[+-]?[0-9:]*(,[MJ0-9./:+-]+,[MJ0-9./:+-]+)?")
 _POSIX: Final = re.compile(r"(?:<[A-Za-z0-9:+-]+>|[A-Za-z]{3,})?([+-]?)(\d{1,3})(?::(\d\d))?(?::(\d\d))?\Z")
 
 
@@ -138,18 +116,45 @@ def find_zone(name: str) -> Zone | None:
         return Zone(name if folded in ("utc", "gmt") else "UTC", 0)
     if folded in ABBREVIATIONS:
         return Zone(folded.upper(), ABBREVIATIONS[folded])
+    if folded in CHANGING:
+        return (_WinterTime if folded == "msk" else Zone)(folded.upper(), None, ZoneInfo(CHANGING[folded]))
     match = _POSIX.match(name.strip())
     if match is not None:
         sign = 1 if match[1] == "-" else -1
         seconds = int(match[2]) * 3600 + int(match[3] or 0) * 60 + int(match[4] or 0)
         return Zone(name, sign * seconds) if seconds <= 168 * 3600 else None
-    return _iana(name.strip())
+    return _iana(name.strip()) or _by_rule(folded.upper())
+
+
+@lru_cache(maxsize=256)
+def session_zone(name: str) -> Zone:
+    """The zone that the setting TimeZone means: there CET is the zone with a summer time, not the abbreviation."""
+    found = _iana(name.upper()) if name.lower() in ("cet", "eet", "met", "wet") else None
+    return found or zone_by_name(name)
+
+
+def _by_rule(name: str) -> Zone | None:
+    """POSIX's form with a summer time, CST6CDT,M3.2.0,M11.1.0: read as a zone file that has nothing else (RFC 8536)."""
+    found = _WITH_SUMMER.fullmatch(name)
+    if found is None:
+        return None
+    block = b"TZif2" + bytes(15) + struct.pack("!6l", 0, 0, 0, 0, 1, 1) + bytes(7)
+    rule = name if found[1] else name + ",M3.2.0,M11.1.0"
+    try:
+        zone = Zone(name, None, ZoneInfo.from_file(BytesIO(block * 2 + f"\n{rule}\n".encode())))
+        for days in range(0, 366, 7):
+            zone.offset_at(days * 86_400_000_000)  # an offset of a day or more fails only when it is used
+    except ValueError:
+        return None
+    return zone
 
 
 def _iana(name: str) -> Zone | None:
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_+-]*(?:/[A-Za-z0-9_+-]+)*", name):
         return None
-    for spelling in (name, "/".join(_title(part) for part in name.split("/"))):
+    area, slash, place = name.partition("/")
+    spellings = (a + slash + p for a in (_title(area), area.upper()) for p in (_title(place), place.upper()))
+    for spelling in (name, *spellings):
         try:
             return Zone(spelling, None, ZoneInfo(spelling))
         except (KeyError, ValueError, OSError):
@@ -158,7 +163,7 @@ def _iana(name: str) -> Zone | None:
 
 
 def _title(part: str) -> str:
-    return "_".join(word[:1].upper() + word[1:].lower() for word in part.split("_"))
+    return re.sub(r"(?<=[_-])(Of|Es|Au)(?=[_-])", lambda small: small[0].lower(), part.title())
 
 
 def fixed_zone(seconds_east: int) -> Zone:

@@ -18,7 +18,15 @@ from txndb.sql.catalog.names import PG_CATALOG_OID
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.types.casts import all_casts
-from txndb.sql.types.core import RANGE_ELEMENTS, RECORD, ROW_TYPES, USER_TYPES, all_types, type_by_oid
+from txndb.sql.types.core import (
+    MULTIRANGES,
+    RANGE_ELEMENTS,
+    RECORD,
+    ROW_TYPES,
+    USER_TYPES,
+    all_types,
+    type_by_oid,
+)
 from txndb.sql.types.functions.aggregates import all_aggregates
 from txndb.sql.types.functions.operatortable import OPERATORS
 from txndb.sql.types.functions.sets import SETS
@@ -357,8 +365,10 @@ class Builtins:
 
 def pg_range(view: View) -> Iterator[Row]:
     """Range types."""
-    for oid, element in RANGE_ELEMENTS.items():
+    for several, oid in MULTIRANGES.items():
+        element = RANGE_ELEMENTS[oid]
         yield {
+            "rngmultitypid": several,
             "rngtypid": oid,
             "rngsubtype": element,
             "rngcollation": 0,

@@ -7,7 +7,9 @@ rules or partitions to describe: NULL.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
+from decimal import Decimal
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -38,6 +40,8 @@ from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualCo
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import USER_TYPES, format_type
+from txndb.sql.types.defined import CITEXT, CITEXTS
+from txndb.sql.types.numeric import decimals
 
 _ANY: Final = 2276
 _BOOL, _NAME, _INT8, _INT4, _TEXT, _OID = 16, 19, 20, 23, 25, 26
@@ -347,6 +351,16 @@ _SIZES: Final = (
 )
 
 
+def size_of_text(text: str) -> int:
+    """pg_size_bytes."""
+    found = re.fullmatch(r"([+-]?(?:\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?)\s*+([a-z]*)", text.strip().lower())
+    unit = next((size for name, size in _SIZES if found and name.lower() == (found[2] or "bytes")), 0)
+    if found is None or not unit:
+        raise sql_error("22023", f'invalid size: "{text}"')
+    size = decimals.multiply(decimals.parse_numeric(found[1]), Decimal(unit))
+    return decimals.to_int(size, -(2**63), 2**63 - 1, "bigint")
+
+
 def size_text(size: int) -> str:
     """pg_size_pretty: the largest unit that leaves fewer than 10240, rounded half away from zero."""
     magnitude, sign = abs(size), "-" if size < 0 else ""
@@ -405,6 +419,8 @@ def _described() -> Rows:
 def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -> str | None:
     if oid is None:
         return None
+    if oid in (CITEXT, CITEXTS) and "public" not in context.info.search_path:
+        return "public." + format_type(oid)  # where PostgreSQL has it, into which a dump may go
     return (stored_type_name(context, oid) if oid >= USER_TYPES else None) or format_type(oid, typmod)
 
 
@@ -479,6 +495,7 @@ def _encoding_number(context: CatalogContext, name: str) -> int:
 
 
 def _sizes() -> Rows:
+    yield CatalogFunction("pg_size_bytes", (_TEXT,), _INT8, lambda context, text: size_of_text(text))
     yield CatalogFunction("pg_size_pretty", (_INT8,), _TEXT, lambda context, size: size_text(size))
     for name in ("pg_table_size", "pg_relation_size", "pg_total_relation_size", "pg_indexes_size"):
         yield CatalogFunction(name, (_REGCLASS,), _INT8, _nothing)

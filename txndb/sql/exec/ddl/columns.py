@@ -247,7 +247,7 @@ def _needs_no_rewrite(old: types.SqlType, new: types.SqlType) -> bool:
     """Whether each stored value is one of the new type as it is."""
     if old.oid == new.oid == 1700:
         return new.typmod < 0
-    if old.kind == new.kind == "int" and old.category == new.category == "N":
+    if {old.oid, new.oid} <= {20, 21, 23}:
         return old.length <= new.length
     if {old.oid, new.oid} <= {25, 1043}:
         return new.typmod < 0 or 0 <= old.typmod <= new.typmod

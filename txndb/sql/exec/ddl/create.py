@@ -35,14 +35,14 @@ from txndb.sql.plan.coerce import resolve_type_name
 from txndb.sql.plan.deparse import deparse
 from txndb.sql.plan.domains import find_domain
 from txndb.sql.plan.scope import Scope
-from txndb.sql.types.core import INT8, RANGE_ELEMENTS, USER_TYPES, SqlType, type_by_oid
+from txndb.sql.types.core import INT8, MULTIRANGES, RANGE_ELEMENTS, USER_TYPES, SqlType, type_by_oid
 from txndb.sql.types.defined import DEFINITIONS
 
 NAME_BYTES_MAX = 63
 SERIAL = {"serial": 23, "serial4": 23, "bigserial": 20, "serial8": 20, "smallserial": 21, "serial2": 21}
 _SYSTEM_COLUMNS = frozenset(SYSTEM_COLUMNS)
 _STORABLE = (16, 17, 19, 20, 21, 23, 25, 26, 700, 701, 1042, 1043, 1082, 1114, 1184, 1700, 2950)
-_STORABLE_SINCE_3 = (1186, *RANGE_ELEMENTS, *(oid for oid in DEFINITIONS if oid != 4072))
+_STORABLE_SINCE_3 = (1186, *RANGE_ELEMENTS, *MULTIRANGES, *(oid for oid in DEFINITIONS if oid != 4072))
 """Cluster version 3 brought these, and arrays of all."""
 
 

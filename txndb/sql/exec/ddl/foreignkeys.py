@@ -181,7 +181,7 @@ def _must_compare(name: str, ours: ColumnDesc, theirs: ColumnDesc, position: int
             detail=f'Key columns "{ours.name}" and "{theirs.name}" are of incompatible types: '
             f"{child} and {target}.",
         )
-    if not alike and (cast is None or cast.needs):
+    if not alike and (cast is None or cast.needs or child.name == "citext"):
         raise sql_error(
             "0A000",
             f"foreign keys from {child} to {target} are not supported",

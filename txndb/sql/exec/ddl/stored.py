@@ -27,7 +27,7 @@ from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.scope import Scope, Statement
 
 _SELECT: Final = "SELECT "
-_QUOTED: Final = re.compile(r"'(?:[^']|'')*+'")
+_QUOTED: Final = re.compile(r"'(?>[^']|'')*+'")
 _PART: Final = r'(?:[A-Za-z_\u0080-\U0010ffff][\w$]*|"(?:[^"]|"")+")'
 DOTTED_NAME: Final = re.compile(rf"(?:{_PART}\s*\.\s*)*({_PART})")
 """A name as it is written; its last part."""

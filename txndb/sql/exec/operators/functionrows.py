@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from decimal import Decimal
 from itertools import zip_longest
 from typing import Any
 
@@ -12,6 +13,7 @@ from txndb.sql.exec.codegen import Row
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.types.core import INTERVAL, TIMESTAMP, SqlType, lookup_type
 from txndb.sql.types.functions.sets import SETS, resolve_set
+from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import lower_bounds, shape
 
 Maker = Callable[[Any, Sequence[Any], Any], list[Row]]
@@ -28,7 +30,7 @@ def function_rows(
 
     def rows_of(name: str, values: Row, types_: list[SqlType], ctx: Any) -> list[Row]:
         if name in SETS:
-            return list(_set_rows(name, values, types_))
+            return list(_set_rows(name, values, types_, ctx))
         if None in values:
             return []
         return values[0] if name == CATALOG_ROWS else [(v,) for v in _values(name, values, types_, ctx)]
@@ -54,16 +56,18 @@ def one_by_one(
     def make(_: Any, p: Sequence[Any], ctx: Any) -> Iterator[Row]:
         values = args((), p, ctx)
         if name in SETS:
-            return iter(_set_rows(name, values, arg_types))
+            return iter(_set_rows(name, values, arg_types, ctx))
         return iter(()) if None in values else ((v,) for v in _values(name, values, arg_types, ctx))
 
     return make
 
 
-def _set_rows(name: str, values: Row, arg_types: list[SqlType]) -> Iterable[Row]:
+def _set_rows(name: str, values: Row, arg_types: list[SqlType], ctx: Any) -> Iterable[Row]:
     """The rows of a function of the types package's own."""
     found = resolve_set(name, arg_types)
-    return () if found.strict and None in values else found.fn(*values)
+    if found.strict and None in values:
+        return ()
+    return found.fn(ctx, *values) if found.session else found.fn(*values)
 
 
 def _in_lockstep(made: list[list[Row]], widths: list[int]) -> list[Row]:
@@ -107,9 +111,15 @@ def _series(values: Row) -> Iterator[Any]:
     step = values[2] if len(values) > 2 else 1
     if step == 0:
         raise sql_error("22023", "step size cannot equal zero")
+    if type(current) is int:
+        yield from range(current, stop + (1 if step > 0 else -1), step)
+        return
+    for name, value in zip(("start value", "stop value", "step size"), values, strict=False):
+        if not value.is_finite():
+            raise sql_error("22023", f"{name} cannot be {'NaN' if value.is_nan() else 'infinity'}")
     while current <= stop if step > 0 else current >= stop:
         yield current
-        current += step
+        current = decimals.add(current, Decimal(step))
 
 
 def _stamps(values: Row, arg_types: list[SqlType], ctx: Any) -> Iterator[int]:

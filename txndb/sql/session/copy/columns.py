@@ -85,7 +85,7 @@ def _numerics(precision: int, scale: int) -> Callable[[list[str]], list[Any] | N
     if not 0 <= scale < precision:
         return lambda texts: None
     places = rf"\.[0-9]{{{scale}}}" if scale else ""
-    fitting = re.compile(rf"(?:-?[0-9]{{1,{precision - scale}}}{places}\n)*+")
+    fitting = re.compile(rf"(?>-?[0-9]{{1,{precision - scale}}}{places}\n)*+")
 
     def parse(texts: list[str]) -> list[Any] | None:
         # NUMERIC has no negative zero
@@ -129,9 +129,9 @@ def _timestamps(lines: re.Pattern[str], epoch: datetime) -> Callable[[list[str]]
 _DAY: Final = "[0-9]{4}-[0-9]{2}-[0-9]{2}"
 _TIME: Final = r"[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,6})?"
 _OFFSET: Final = "[+-](?:0[0-9]|1[0-4])(?::[0-5][0-9])?"
-_DATES: Final = re.compile(f"(?:{_DAY}\n)*+")
-_STAMPS: Final = re.compile(f"(?:{_DAY} {_TIME}\n)*+")
-_STAMPS_WITH_OFFSET: Final = re.compile(f"(?:{_DAY} {_TIME}{_OFFSET}\n)*+")
+_DATES: Final = re.compile(f"(?>{_DAY}\n)*+")
+_STAMPS: Final = re.compile(f"(?>{_DAY} {_TIME}\n)*+")
+_STAMPS_WITH_OFFSET: Final = re.compile(f"(?>{_DAY} {_TIME}{_OFFSET}\n)*+")
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 

@@ -53,7 +53,7 @@ class TextFields:
         self._delimiter = layout.delimiter
         self._null = layout.null
         delimiter = re.escape(layout.delimiter)
-        self._field = re.compile(rf"((?:[^\\{delimiter}]++|\\.|\\\Z)*+)(?:{delimiter}|\Z)", re.DOTALL)
+        self._field = re.compile(rf"((?>[^\\{delimiter}]++|\\.|\\\Z)*+)(?:{delimiter}|\Z)", re.DOTALL)
 
     def columns(self, records: list[str], width: int) -> list[Column] | None:
         """The fields of many records, by column."""

@@ -300,5 +300,5 @@ def quoted_part(layout: Layout) -> str:
     """A quoted part of a field, as a regular expression; its group is what stands between the quotes."""
     quote, escape = re.escape(layout.quote), re.escape(layout.escape)
     if quote == escape:
-        return f"{quote}((?:[^{quote}]++|{quote}{quote})*+){quote}"
-    return f"{quote}((?:[^{quote}{escape}]++|{escape}[{escape}{quote}]?+)*+){quote}"
+        return f"{quote}((?>[^{quote}]++|{quote}{quote})*+){quote}"
+    return f"{quote}((?>[^{quote}{escape}]++|{escape}[{escape}{quote}]?+)*+){quote}"

@@ -31,6 +31,9 @@ DATE_MINUS_INFINITY: Final = -(2**31)
 INFINITY: Final = 2**63 - 1
 MINUS_INFINITY: Final = -(2**63)
 _INFINITIES: Final = (INFINITY, MINUS_INFINITY)
+_MONTH_TEXT: Final = "January February March April May June July August September October November December"
+MONTH_NAMES: Final = tuple(_MONTH_TEXT.split())
+DAY_NAMES: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday")
 
 _LOW_ORDINAL_DAYS: Final = 1 - EPOCH_ORDINAL
 _HIGH_ORDINAL_DAYS: Final = _date.max.toordinal() - EPOCH_ORDINAL

@@ -15,7 +15,8 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US
 from txndb.sql.types.datetime.interval import Interval
-from txndb.sql.types.datetime.parse import OFFSET_SECONDS_END, read_time
+from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END
+from txndb.sql.types.datetime.parse import read_time
 from txndb.sql.types.zones import Zone, zone_by_name
 
 _WEST_BITS: Final = 18
@@ -131,6 +132,10 @@ def date_and_time(days: int, time_us: int) -> int:
     """The TIMESTAMP of a date and a time."""
     stamp_us = calendar.date_to_timestamp(days)
     return stamp_us if calendar.is_infinite(stamp_us) else calendar.checked(stamp_us + time_us)
+
+
+def date_and_time_in_zone(ctx: EvalContext, days: int, time_us: int) -> int:
+    return calendar.from_zone(date_and_time(days, time_us), ctx.zone)
 
 
 def date_and_timetz(days: int, value: int) -> int:

@@ -15,6 +15,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US, UNIX_EPOCH_US, Fields
 from txndb.sql.types.datetime.interval import Interval
+from txndb.sql.types.datetime.moment import OFFSET_SECONDS_END, read_offset
 from txndb.sql.types.numeric.decimals import divide
 from txndb.sql.types.zones import Zone, fixed_zone, zone_by_name
 
@@ -399,7 +400,10 @@ def make_timestamptz_in(
 ) -> int:
     """make_timestamptz(…, zone)."""
     local = make_timestamp(year, month, day, hour, minute, second)
-    return calendar.from_zone(local, zone_by_name(zone_name))
+    east = read_offset(zone_name)  # unlike in AT TIME ZONE, a bare number is east
+    if east == OFFSET_SECONDS_END or zone_name[:1].isdigit():
+        raise sql_error("22023", f'invalid numeric time zone "{zone_name}"')
+    return calendar.from_zone(local, zone_by_name(zone_name) if east is None else fixed_zone(east))
 
 
 def overlapper(type_oid: int, first_span: bool, second_span: bool) -> Callable[..., bool | None]:

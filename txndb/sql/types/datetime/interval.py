@@ -67,16 +67,16 @@ _UNITS: Final[dict[str, tuple[int, int, int]]] = {
         ("y yr yrs year years", (12, 0, 0)),
         ("dec decs decade decades", (120, 0, 0)),
         ("c cent century centuries", (1200, 0, 0)),
-        ("mil mils millennia millennium", (12_000, 0, 0)),
+        ("mil mils millennia millennium millenniums", (12_000, 0, 0)),
     )
     for name in names.split()
 }
-_ISO_UNITS: Final = {"Y": "y", "M": "mon", "W": "w", "D": "d"}
+_ISO_UNITS: Final = {"Y": "y", "M": "mon", "D": "d", "W": "w"}
 _ISO_TIME_UNITS: Final = {"H": "h", "M": "m", "S": "s"}
-_NUMBER: Final = r"[+-]?\s*(?:[0-9]+\.?[0-9]*|\.[0-9]+)"
+_NUMBER: Final = r"[+-]?\s*(?:[0-9]++\.?[0-9]*+|\.[0-9]+)"
 _TOKEN: Final = re.compile(
     rf"""\s+|@|,
-    |(?P<time>[+-]?[0-9]+:[0-9]{{1,2}}(?::[0-9]{{1,2}})?(?:\.[0-9]*)?)
+    |(?P<time>[+-]?\s*[0-9]+:[0-9]{{1,2}}(?::[0-9]{{1,2}})?(?:\.[0-9]*)?)
     |(?P<yearmonth>[+-]?[0-9]+-[0-9]+)
     |(?P<number>{_NUMBER})
     |(?P<word>[A-Za-z]+)
@@ -86,12 +86,6 @@ _TOKEN: Final = re.compile(
 _CHARACTERS_MAX: Final = 256
 """Longer texts are no intervals; PostgreSQL's buffer has that size (src/backend/utils/adt/datetime.c)."""
 _ISO_PART: Final = re.compile(rf"({_NUMBER})([YMWDHS])", re.ASCII)
-
-_ISO_DATED: Final = re.compile(
-    r"[Pp]([+-]?[0-9]+)-([+-]?[0-9]+)(?:-([+-]?[0-9]+))?"
-    r"(?:[Tt]([+-]?[0-9]+)(?::([0-9]+)(?::([0-9]+(?:\.[0-9]*)?))?)?)?\Z",
-    re.ASCII,
-)
 
 # bit positions of the fields in an INTERVAL's typmod (PostgreSQL's INTERVAL_MASK) and the unit each means
 _FIELD_BITS: Final = (("second", 12), ("minute", 11), ("hour", 10), ("day", 3), ("month", 1), ("year", 2))
@@ -210,7 +204,7 @@ def _parse_words(text: str, typmod: int) -> _Sum:
             continue
         if pending:
             # "3 4:05:06": a number right before a time counts days.
-            _add_single(parts, pending, "day" if kind == "time" else default_unit)
+            _add_single(parts, pending, "day" if kind == "time" or default_unit == "hour" else default_unit)
             pending = ""
         if kind == "number":
             pending = token
@@ -261,22 +255,21 @@ def _add_compound(parts: _Sum, kind: str, token: str, from_minutes: bool) -> Non
 def _parse_iso(text: str) -> _Sum:
     """ISO 8601 durations: with designators, P1Y2M3DT4H5M6.7S, or as a date, P0001-02-03T04:05:06.7."""
     parts = _Sum()
-    dated = _ISO_DATED.match(text)
-    if dated is not None:
-        for number, unit in zip(dated.groups(), ("y", "mon", "d", "h", "m", "s"), strict=True):
-            parts.add(number or "0", unit)
-        return parts
-    date_part, has_time, time_part = text[1:].upper().partition("T")
-    if not date_part and not time_part:
+    date, _, time = text[1:].upper().partition("T")
+    if not date and not time:
         raise ValueError(text)
-    for section, units in ((date_part, _ISO_UNITS), (time_part if has_time else "", _ISO_TIME_UNITS)):
-        at = 0
-        while at < len(section):
-            match = _ISO_PART.match(section, at)
-            if match is None:
-                raise ValueError(text)
-            parts.add(match[1], units[match[2]])
-            at = match.end()
+    for section, units, mark, width in ((date, _ISO_UNITS, "-", 8), (time, _ISO_TIME_UNITS, ":", 6)):
+        plain = re.fullmatch(rf"([0-9]{{{width - 4}}})([0-9]{{2}})([0-9]{{2}})", section) or re.fullmatch(
+            rf"({_NUMBER})(?:{mark}({_NUMBER})(?:{mark}({_NUMBER}))?)?", section
+        )
+        if plain is not None:
+            for number, unit in zip(plain.groups("0"), units.values(), strict=False):
+                parts.add(number, unit)
+        elif _ISO_PART.sub("", section):
+            raise ValueError(text)
+        else:
+            for number, letter in _ISO_PART.findall(section):
+                parts.add(number, units[letter])
     return parts
 
 
@@ -450,7 +443,7 @@ def justify_days(value: Interval) -> Interval:
 
 def justify_interval(value: Interval) -> Interval:
     """Both, with one sign for all three parts."""
-    step = justify_days(justify_hours(value))
+    step = justify_days(justify_hours(justify_days(value) if value.days * value.microseconds > 0 else value))
     months, days, micros = step.months, step.days, step.microseconds
     if months > 0 and (days < 0 or (days == 0 and micros < 0)):
         months, days = months - 1, days + MONTH_DAYS

@@ -1,4 +1,4 @@
-"""to_char, to_date and to_timestamp: template patterns of dates and times (PostgreSQL manual, table "Template Patterns
+"""to_char, and the template patterns of dates and times (PostgreSQL manual, table "Template Patterns
 for Date/Time Formatting").
 
 A template is cut into pieces once and cached: fields, quoted text and other characters. FM drops padding, TH/th adds
@@ -12,17 +12,13 @@ from functools import lru_cache
 from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
-from txndb.sql.types.blanks import BLANKS
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, Fields
 from txndb.sql.types.datetime.interval import Interval, split
 from txndb.sql.types.zones import Zone
 
-_MONTH_TEXT: Final = "January February March April May June July August September October November December"
-_MONTHS: Final = tuple(_MONTH_TEXT.split())
-_DAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday")
-_ROMAN: Final = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
+ROMAN: Final = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
 _FIELDS: Final = """
 HH24 HH12 HH MI SSSSS SSSS SS MS US FF1 FF2 FF3 FF4 FF5 FF6 A.M. a.m. P.M. p.m. AM am PM pm Y,YYY YYYY YYY YY Y IYYY IYY
 IY I B.C. b.c. A.D. a.d. BC bc AD ad MONTH Month month MON Mon mon MM DAY Day day DY Dy dy DDD IDDD DD D ID WW W IW CC J
@@ -91,7 +87,7 @@ _SPELLED: Final = frozenset(
 
 
 @lru_cache(maxsize=256)
-def _pieces(template: str) -> tuple[Piece, ...]:
+def pieces_of(template: str) -> tuple[Piece, ...]:
     out, fill = [], True
     for found in _PIECE.finditer(_with_upper_fields(template)):
         kind = found.lastgroup
@@ -195,11 +191,11 @@ def _year(piece: Piece, moment: _Moment) -> str | None:
 def _calendar_field(piece: Piece, moment: _Moment) -> str | None:
     name, fields, days = piece.field, moment.fields, moment.days
     if name.upper() in ("MONTH", "MON"):
-        full = _MONTHS[fields.month - 1]
+        full = calendar.MONTH_NAMES[fields.month - 1]
         return _named(full, 9, piece) if name.upper() == "MONTH" else _named(full[:3], 3, piece)
     weekday = calendar.weekday(days)
     if name.upper() in ("DAY", "DY"):
-        full = _DAYS[weekday]
+        full = calendar.DAY_NAMES[weekday]
         return _named(full, 9, piece) if name.upper() == "DAY" else _named(full[:3], 3, piece)
     if name.upper() == "RM":
         return _roman(fields.month, piece)
@@ -217,7 +213,7 @@ def _calendar_field(piece: Piece, moment: _Moment) -> str | None:
 
 
 def _roman(month: int, piece: Piece) -> str:
-    text = _ROMAN[month - 1] if piece.field == "RM" else _ROMAN[month - 1].lower()
+    text = ROMAN[month - 1] if piece.field == "RM" else ROMAN[month - 1].lower()
     return text.ljust(4) if piece.fill else text
 
 
@@ -259,7 +255,7 @@ def _zone_field(piece: Piece, moment: _Moment) -> str:
 
 def _render(template: str, moment: _Moment) -> str:
     out = []
-    for piece in _pieces(template):
+    for piece in pieces_of(template):
         if not piece.field:
             out.append(piece.text)
             continue
@@ -291,7 +287,9 @@ def interval_to_char(span: Interval, template: str) -> str | None:
     """to_char(interval, text): the parts of the interval as they are."""
     if not template:
         return None
-    return "".join(_interval_text(piece, span) if piece.field else piece.text for piece in _pieces(template))
+    return "".join(
+        _interval_text(piece, span) if piece.field else piece.text for piece in pieces_of(template)
+    )
 
 
 def _interval_text(piece: Piece, span: Interval) -> str:
@@ -367,193 +365,3 @@ def _interval_date(name: str, span: Interval) -> tuple[int, int] | None:
         value = iso_year if name == "IYYY" else split(iso_year, 10 ** len(name))[1]
         return value, len(name) + (span.months <= -12)
     return {"IW": (week, 2), "IDDD": ((week - 1) * 7 + weekday, 3)}.get(name)
-
-
-# --- reading
-
-_READ_WIDTHS: Final = {
-    "YYYY": 4,
-    "YYY": 3,
-    "YY": 2,
-    "Y": 1,
-    "MM": 2,
-    "DD": 2,
-    "DDD": 3,
-    "HH24": 2,
-    "HH12": 2,
-    "HH": 2,
-    "MI": 2,
-    "SS": 2,
-    "MS": 3,
-    "US": 6,
-    "SSSS": 5,
-    "SSSSS": 5,
-    "J": 7,
-    "D": 1,
-    "Q": 1,
-    "FF1": 1,
-    "FF2": 2,
-    "FF3": 3,
-    "FF4": 4,
-    "FF5": 5,
-    "FF6": 6,
-}
-
-
-def _read(text: str, template: str) -> dict[str, int]:
-    """The fields of a text under a template."""
-    found: dict[str, int] = {}
-    pieces = _pieces(template)
-    at = extra = _blanks(text, 0)
-    for number, piece in enumerate(pieces):
-        if not piece.field:
-            at, extra = _skip_literal(text, at, extra, piece)
-            continue
-        at += _blanks(text, at)
-        follows = pieces[number + 1] if number + 1 < len(pieces) else None
-        at = _read_field(text, at, piece, follows, found)
-        extra = _blanks(text, at)
-        at += extra
-    return found
-
-
-def _blanks(text: str, at: int) -> int:
-    """How many blanks stand at a place."""
-    return len(text) - at - len(text[at:].lstrip(BLANKS))
-
-
-def _is_separator(character: str) -> bool:
-    return character.isspace() or (
-        character.isascii() and character.isprintable() and not character.isalnum()
-    )
-
-
-def _skip_literal(text: str, at: int, extra: int, piece: Piece) -> tuple[int, int]:
-    """The place behind what a literal character of the template stands for, and the blanks skipped beyond that.
-
-    A separator stands for one separator or for nothing. Any other character stands for one, of which a blank that was
-    skipped already will do.
-    """
-    for character in piece.text:
-        if not piece.quoted and _is_separator(character):
-            if at < len(text) and _is_separator(text[at]):
-                at += 1
-            else:
-                extra -= 1
-        elif extra > 0:
-            extra -= 1
-        else:
-            at += 1
-    return at, extra
-
-
-def _read_field(text: str, at: int, piece: Piece, follows: Piece | None, found: dict[str, int]) -> int:
-    name = piece.field
-    upper = name.upper()
-    if upper in ("MONTH", "MON", "DAY", "DY", "AM", "PM", "A.M.", "P.M.", "BC", "AD", "B.C.", "A.D."):
-        return _read_word(text, at, name, found)
-    width = _READ_WIDTHS.get(name)
-    if width is None:
-        raise sql_error("0A000", f'formatting field "{name}" is only supported in to_char')
-    # A field with a separator after it takes all digits, one directly followed by another its own width.
-    greedy = not piece.fill or follows is None or not follows.field
-    pattern = re.compile(
-        r"[+-]?[0-9]+"
-        if greedy and name not in ("US", "MS") and name[0] != "F"
-        else rf"[+-]?[0-9]{{1,{width}}}"
-    )
-    match = pattern.match(text, at)
-    if match is None:
-        detail = "Value must be an integer."
-        shown = text[at : at + width]
-        raise sql_error("22007", f'invalid value "{shown}" for "{name}"', detail=detail)
-    digits = match[0]
-    if len(digits) > 11 or not -(2**31) <= int(digits) < 2**31:
-        detail = "Value must be in the range -2147483648 to 2147483647."
-        raise sql_error("22008", f'value for "{name}" in source string is out of range', detail=detail)
-    key = {"HH12": "HH", "SSSSS": "SSSS"}.get(name, name)
-    if name in ("MS", "US") or name.startswith("FF"):
-        scale = {"MS": 3, "US": 6}.get(name) or int(name[2])
-        found["US"] = int(f"{digits:0<{scale}}") * 10 ** (6 - scale)
-    elif name in ("YYY", "YY", "Y"):
-        found["YYYY"] = _full_year(int(digits), len(digits))
-    else:
-        found[key] = int(digits)
-    return match.end()
-
-
-def _full_year(year: int, digits: int) -> int:
-    """A year of fewer than four digits is the one nearest to 2020."""
-    if digits >= 4:
-        return year
-    if year < 70:
-        return year + 2000
-    if year < 100:
-        return year + 1900
-    return year + (2000 if year < 520 else 1000)
-
-
-def _read_word(text: str, at: int, name: str, found: dict[str, int]) -> int:
-    field = name.upper()
-    rest = text[at:].lower()
-    if field in ("MONTH", "MON"):
-        for number, month in enumerate(_MONTHS, 1):
-            for spelling in (month, month[:3]) if field == "MONTH" else (month[:3],):
-                if rest.startswith(spelling.lower()):
-                    found["MM"] = number
-                    return at + len(spelling)
-    elif field in ("DAY", "DY"):
-        for day in _DAYS:
-            for spelling in (day, day[:3]):
-                if rest.startswith(spelling.lower()):
-                    return at + len(spelling)
-    else:
-        for spelling in ("a.m.", "p.m.", "am", "pm", "b.c.", "a.d.", "bc", "ad"):
-            if rest.startswith(spelling):
-                found["PM" if spelling[0] in "ap" and "m" in spelling else "BC"] = int(spelling[0] in "pb")
-                return at + len(spelling)
-    detail = "The given value did not match any of the allowed values for this field."
-    raise sql_error("22007", f'invalid value "{text[at : at + len(field)]}" for "{name}"', detail=detail)
-
-
-def _date_of(found: dict[str, int], text: str) -> int:
-    if "J" in found:
-        return found["J"] - calendar.EPOCH_JULIAN
-    year, month, day = found.get("YYYY", 0), found.get("MM", 1), found.get("DD", 1)
-    if found.get("BC"):
-        year = 1 - year
-    elif year < 0:
-        year += 1
-    if "DDD" in found:
-        return calendar.days_of(year, 1, 1) + found["DDD"] - 1
-    if not 1 <= month <= 12 or not 1 <= day <= calendar.month_days(year, month):
-        raise sql_error("22008", f'date/time field value out of range: "{text}"')
-    return calendar.days_of(year, month, day)
-
-
-def _time_of(found: dict[str, int], text: str) -> int:
-    hour = found.get("HH24", 0)
-    if "HH" in found:
-        hour = found["HH"]
-        if not 1 <= hour <= 12:
-            hint = "Use the 24-hour clock, or give an hour between 1 and 12."
-            raise sql_error("22007", f'hour "{hour}" is invalid for the 12-hour clock', hint=hint)
-        if "PM" in found:
-            hour = hour % 12 + 12 * found["PM"]
-    minute, second = found.get("MI", 0), found.get("SS", 0)
-    if "SSSS" in found:
-        hour, minute, second = found["SSSS"] // 3600, found["SSSS"] // 60 % 60, found["SSSS"] % 60
-    if hour > 23 or minute > 59 or second > 59:
-        raise sql_error("22008", f'date/time field value out of range: "{text}"')
-    return ((hour * 60 + minute) * 60 + second) * SECOND_US + found.get("US", 0)
-
-
-def to_date(text: str, template: str) -> int:
-    """to_date(text, template)."""
-    return calendar.checked_date(_date_of(_read(text, template), text))
-
-
-def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
-    """to_timestamp(text, template): a wall-clock time of the session's zone."""
-    found = _read(text, template)
-    return calendar.from_zone(_date_of(found, text) * DAY_US + _time_of(found, text), ctx.zone)

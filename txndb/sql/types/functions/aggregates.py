@@ -19,14 +19,15 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.sql.types import bits as bitstrings
 from txndb.sql.types.arithmetic import float_add, int8_overflow
-from txndb.sql.types.core import SqlType
+from txndb.sql.types.core import MULTIRANGES, SqlType
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.functions import jsonmake, jsonrows, regression
 from txndb.sql.types.functions.orderedsets import ordered_sets
 from txndb.sql.types.functions.resolve import AmbiguousError, bind_polymorphic, choose, concrete
 from txndb.sql.types.functions.scalar import missing, not_unique
-from txndb.sql.types.numeric import decimals
+from txndb.sql.types.nested import multiranges, ranges
+from txndb.sql.types.numeric import decimals, money
 from txndb.sql.types.ordering import shape, sort_key
 from txndb.sql.types.textio import to_single
 
@@ -333,6 +334,7 @@ def _sums_and_averages() -> Rows:
     yield "sum", AggregateRow((1700,), 1700, _nothing, step, _same, step)
     yield "sum", AggregateRow((701,), 701, _nothing, _float_step, _same, _either(float_add))
     yield "sum", AggregateRow((700,), 700, _nothing, _single_step, _same, _either(float_add))
+    yield "sum", AggregateRow((money.MONEY,), money.MONEY, _nothing, _either(money.add), _same)
     step = _either(interval.add)
     yield "sum", AggregateRow((1186,), 1186, _nothing, step, _same, step)
     for t in (21, 23, 20):
@@ -419,6 +421,16 @@ def _of_pairs() -> Rows:
         yield name, AggregateRow((bitstrings.BIT,), bitstrings.BIT, _nothing, step, _same, step)
 
 
+def _of_ranges() -> Rows:
+    for oid, one in MULTIRANGES.items():
+        for taken, common in ((one, _either(ranges.intersection)), (oid, _either(multiranges.intersection))):
+            yield "range_intersect_agg", AggregateRow((taken,), taken, _nothing, common, _same)
+            yield (
+                "range_agg",
+                AggregateRow((taken,), oid, _nothing, _array_step, lambda s: s and multiranges.make(s)),
+            )
+
+
 def _of_json() -> Rows:
     for oid, name in ((jsonrows.JSON, "json"), (jsonrows.JSONB, "jsonb")):
         for args, suffix, finish, prepare in (
@@ -431,7 +443,7 @@ def _of_json() -> Rows:
 
 def _collect() -> dict[str, list[AggregateRow]]:
     table: dict[str, list[AggregateRow]] = {}
-    for section in (_sums_and_averages(), _others(), _ordered(), _of_pairs(), _of_json()):
+    for section in (_sums_and_averages(), _others(), _ordered(), _of_pairs(), _of_ranges(), _of_json()):
         for name, row in section:
             table.setdefault(name, []).append(row)
     return table

@@ -353,7 +353,7 @@ def trim(value: list[Any], count: int) -> list[Any]:
     """trim_array(a, n)."""
     if not 0 <= count <= len(value):
         raise sql_error("2202E", f"number of elements to trim must be between 0 and {len(value)}")
-    return with_bounds(list(value[: len(value) - count]), lower_bounds(value))
+    return list(value[: len(value) - count])
 
 
 def build_position(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:

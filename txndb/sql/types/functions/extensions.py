@@ -1,4 +1,4 @@
-"""The functions of PostgreSQL's extensions pgcrypto and uuid-ossp, as far as they are built in."""
+"""The functions of PostgreSQL's extensions pgcrypto, pg_trgm and uuid-ossp, as far as they are built in."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
+from txndb.sql.types.text import trigrams
 
 _TEXT, _BYTEA, _INT4, _UUID = 25, 17, 23, 2950
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
@@ -69,6 +70,7 @@ FUNCTIONS: Final[tuple[Function, ...]] = (
     ("uuid_ns_x500", (), _UUID, _constant(uuid.NAMESPACE_X500)),
     ("uuid_generate_v3", (_UUID, _TEXT), _UUID, _named(uuid.uuid3)),
     ("uuid_generate_v5", (_UUID, _TEXT), _UUID, _named(uuid.uuid5)),
+    *trigrams.FUNCTIONS,
 )
 BY_CHANCE: Final[tuple[Function, ...]] = (
     ("gen_random_bytes", (_INT4,), _BYTEA, _random_bytes),
@@ -77,5 +79,7 @@ BY_CHANCE: Final[tuple[Function, ...]] = (
 )
 """These take the session's context first."""
 
-EXTENSION_NAMES: Final = frozenset((*(row[0] for row in (*FUNCTIONS, *BY_CHANCE)), "uuid_generate_v4"))
+EXTENSION_NAMES: Final = frozenset(
+    (*(row[0] for row in (*FUNCTIONS, *BY_CHANCE)), "uuid_generate_v4", "citext")
+)
 """The functions and types that are in the schema public in PostgreSQL: a dump has to name them so."""

@@ -35,6 +35,8 @@ def writer(sql_type: SqlType, ctx: EvalContext) -> Writer:
     element = element_of(sql_type)
     if element is not None and oid not in (22, 30):
         return _array_writer(writer(element, ctx))
+    if oid in (1082, 1114, 1184) and ctx.styles.date != "ISO":
+        ctx = EvalContext(zone=ctx.zone)
     show = text_formatter(sql_type, ctx)
     if sql_type.category == "N" and oid in (20, 21, 23, 700, 701, 1700):
         return lambda value: _number(show(value))
@@ -145,6 +147,8 @@ def key_text(sql_type: SqlType, value: Any, ctx: EvalContext, position: int = 0)
         raise sql_error("22023", "key value must be scalar, not array, composite, or json")
     if sql_type.oid == 16:
         return '"true"' if value else '"false"'
+    if sql_type.oid in (1082, 1114, 1184):
+        return write(sql_type, value, ctx)
     return encode_basestring(text_formatter(sql_type, ctx)(value))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from txndb.sql.types.definition import Row
 from txndb.sql.types.functions import jsonmake as make
 from txndb.sql.types.json import access, text
 from txndb.sql.types.json import path as jsonpath
@@ -13,7 +14,6 @@ JSON: Final = 114
 JSONB: Final = 3802
 _BOOL, _INT4, _TEXT, _TEXTS, _PATH, _RECORD = 16, 23, 25, 1009, 4072, 2249
 
-Row = tuple[str, tuple[int, ...], int, Callable[..., Any]]
 
 OPERATORS: Final[tuple[Row, ...]] = (
     ("->", (JSON, _TEXT), JSON, access.json_member),
@@ -41,6 +41,12 @@ OPERATORS: Final[tuple[Row, ...]] = (
     ("@?", (JSONB, _PATH), _BOOL, lambda value, path: jsonpath.exists(value, path, "{}", True)),
     ("@@", (JSONB, _PATH), _BOOL, lambda value, path: jsonpath.match(value, path, "{}", True)),
 )
+_SPELLED: Final = {
+    **{"@>": "jsonb_contains", "<@": "jsonb_contained", "||": "jsonb_concat"},
+    **{"?": "jsonb_exists", "?|": "jsonb_exists_any", "?&": "jsonb_exists_all"},
+    **{"-": "jsonb_delete", "#-": "jsonb_delete_path"},
+}
+"""The operators as functions, which clients write to whom a question mark is a parameter."""
 
 
 def plain_functions() -> Iterator[Row]:
@@ -50,6 +56,9 @@ def plain_functions() -> Iterator[Row]:
         yield f"{name}_array_length", (oid,), _INT4, access.array_length
         for texts in ((_TEXTS,), (_TEXTS, _TEXTS)):
             yield f"{name}_object", texts, oid, make.object_of_texts(oid == JSONB)
+    for sign, args, result, fn in OPERATORS:
+        if sign in _SPELLED:
+            yield _SPELLED[sign], args, result, fn
     yield "json_strip_nulls", (JSON,), JSON, access.strip_json_nulls
     yield "jsonb_strip_nulls", (JSONB,), JSONB, access.strip_nulls
     yield "jsonb_pretty", (JSONB,), _TEXT, text.pretty

@@ -61,6 +61,8 @@ def _choose(
     right: SqlType | None,
 ) -> OperatorRow:
     oids = tuple(t.oid for t in actual)
+    if name == "%" and oids == (UNKNOWN.oid,) * 2:  # a remainder must not pass for pg_trgm's test of texts
+        raise _not_unique(name, left, right)
     exact = _exact_oids(oids)
     for row in rows:
         if row.args == exact:

@@ -13,18 +13,18 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.sql.types import arithmetic, bits, casts, network
+from txndb.sql.types import arithmetic, bits, casts, hardware, network
 from txndb.sql.types.arithmetic import float_add, float_div, float_mul, float_sub, single
 from txndb.sql.types.casts import find_cast
-from txndb.sql.types.core import RANGE_ELEMENTS, TEXT, SqlType
+from txndb.sql.types.core import MULTIRANGES, RANGE_ELEMENTS, TEXT, SqlType
 from txndb.sql.types.datetime import clock, interval
 from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.functions import arrays, jsonrows
-from txndb.sql.types.nested import ranges
+from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import check_similar
-from txndb.sql.types.numeric import decimals, numericmath
+from txndb.sql.types.numeric import decimals, money, numericmath
 from txndb.sql.types.ordering import record_key
-from txndb.sql.types.text import patterns, regexes, strings
+from txndb.sql.types.text import citext, patterns, regexes, strings, trigrams
 
 Build = Callable[[tuple[SqlType, ...]], tuple[Callable[..., Any], str | None]]
 
@@ -104,6 +104,11 @@ def _other_comparisons() -> Rows:
                 yield symbol, OperatorRow((oid, oid), _BOOL, _keyed(fn, definition.order, definition.order))
         for oid in RANGE_ELEMENTS:
             yield symbol, OperatorRow((oid, oid), _BOOL, _keyed(fn, ranges.order_key, ranges.order_key))
+        for oid in MULTIRANGES:
+            yield (
+                symbol,
+                OperatorRow((oid, oid), _BOOL, _keyed(fn, multiranges.order_key, multiranges.order_key)),
+            )
         yield symbol, OperatorRow((2277, 2277), _BOOL, fn, None, None, arrays.comparer(fn))
         yield symbol, OperatorRow((30, 30), _BOOL, fn, "({0} " + _PYTHON[symbol] + " {1})")
         yield symbol, OperatorRow((2249, 2249), _BOOL, _of_records(fn))
@@ -287,12 +292,23 @@ def _array_rows() -> Rows:
     yield "&&", OperatorRow((2277, 2277), _BOOL, op.and_, None, None, arrays.build_overlaps)
 
 
-_TYPE_ROWS: Final = (*jsonrows.OPERATORS, *network.OPERATORS, *bits.OPERATORS, *ranges.operators())
+_TYPE_ROWS: Final = (
+    *jsonrows.OPERATORS,
+    *network.OPERATORS,
+    *bits.OPERATORS,
+    *ranges.operators(),
+    *multiranges.operators(),
+    *citext.OPERATORS,
+    *trigrams.OPERATORS,
+    *hardware.OPERATORS,
+    *money.OPERATORS,
+)
 
 
 def _rows_of_types() -> Rows:
     for name, args, result, fn in _TYPE_ROWS:
         yield name, OperatorRow(args, result, fn)
+    yield "%", OperatorRow((25, 25), _BOOL, trigrams.is_similar, None, "session")
 
 
 def _collect() -> dict[str, list[OperatorRow]]:

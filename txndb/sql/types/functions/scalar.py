@@ -31,6 +31,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.functions.arrays import identity
 from txndb.sql.types.functions.resolve import AmbiguousError, bind_polymorphic, choose, concrete
 from txndb.sql.types.functions.table import FUNCTIONS, FunctionRow
+from txndb.sql.types.ordering import elements
 
 
 class Function(msgspec.Struct, frozen=True):
@@ -85,6 +86,8 @@ def resolve_variadic(name: str, arg_types: Sequence[SqlType]) -> Function:
 
     def call(ctx: EvalContext, *values: Any) -> Any:
         given, items = values[:-1], values[-1]
+        if items is not None or name == "format":
+            items = elements(items or [])
         if items is None or (one.strict and (None in given or None in items)):
             return None
         found = of_count(len(items))

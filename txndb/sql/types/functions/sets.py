@@ -13,11 +13,13 @@ from typing import Any, Final
 import msgspec
 
 from txndb.sql.types.core import SqlType, type_by_oid
+from txndb.sql.types.defined import CITEXT
 from txndb.sql.types.functions import jsonrows
 from txndb.sql.types.functions.resolve import AmbiguousError, choose
 from txndb.sql.types.functions.scalar import missing, not_unique
 from txndb.sql.types.json import path as jsonpath
 from txndb.sql.types.text import regexfns, strings
+from txndb.sql.types.text.citext import without_case
 
 _INT4, _TEXT, _TEXTS, _BOOL, _PATH = 23, 25, 1009, 16, 4072
 
@@ -29,6 +31,8 @@ class SetRow(msgspec.Struct, frozen=True):
     columns: tuple[tuple[str, int], ...]
     fn: Callable[..., Iterable[tuple[Any, ...]]]
     strict: bool = True
+    session: bool = False
+    """Whether the function takes the EvalContext first."""
 
 
 class SetFunction(msgspec.Struct, frozen=True):
@@ -38,6 +42,7 @@ class SetFunction(msgspec.Struct, frozen=True):
     columns: tuple[tuple[SqlType, str], ...]
     fn: Callable[..., Iterable[tuple[Any, ...]]]
     strict: bool
+    session: bool
 
 
 def _of_json() -> Iterator[tuple[str, SetRow]]:
@@ -52,6 +57,8 @@ def _of_json() -> Iterator[tuple[str, SetRow]]:
     for count in range(3):
         args = (jsonrows.JSONB, _PATH, *(jsonrows.JSONB, _BOOL)[:count])
         yield "jsonb_path_query", SetRow(args, (("jsonb_path_query", jsonrows.JSONB),), jsonpath.query_rows)
+        column = ("jsonb_path_query_tz", jsonrows.JSONB)
+        yield column[0], SetRow(args, (column,), jsonpath.zoned(jsonpath.query_rows), session=True)
 
 
 def _single(fn: Callable[..., Iterable[Any] | None]) -> Callable[..., Iterator[tuple[Any, ...]]]:
@@ -67,9 +74,15 @@ def _of_text() -> Iterator[tuple[str, SetRow]]:
         yield "string_to_table", SetRow(args, (("string_to_table", _TEXT),), parts, False)
 
 
+def _of_citext() -> Iterator[tuple[str, SetRow]]:
+    for name, row in _of_text():
+        if name.startswith("regexp"):
+            yield name, SetRow((CITEXT, CITEXT, *row.args[2:]), row.columns, without_case(row.fn, 2))
+
+
 def _collect() -> dict[str, list[SetRow]]:
     table: dict[str, list[SetRow]] = {}
-    for section in (_of_json(), _of_text()):
+    for section in (_of_json(), _of_text(), _of_citext()):
         for name, row in section:
             table.setdefault(name, []).append(row)
     return table
@@ -88,7 +101,7 @@ def _resolve(name: str, actual: tuple[SqlType, ...]) -> SetFunction:
     if row is None:
         raise missing(name, actual)
     columns = tuple((type_by_oid(oid), column) for column, oid in row.columns)
-    return SetFunction(tuple(map(type_by_oid, row.args)), columns, row.fn, row.strict)
+    return SetFunction(tuple(map(type_by_oid, row.args)), columns, row.fn, row.strict, row.session)
 
 
 def resolve_set(name: str, arg_types: Sequence[SqlType]) -> SetFunction:

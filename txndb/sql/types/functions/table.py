@@ -12,21 +12,32 @@ from typing import Any, Final
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.sql.types import bits, casts, network
+from txndb.sql.types import bits, casts, hardware, network
 from txndb.sql.types.arithmetic import float_div, float_mul, float_power, int_mod
+from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import RANGE_ELEMENTS, SqlType, type_by_oid
-from txndb.sql.types.datetime import clock, interval, templates
+from txndb.sql.types.core import MULTIRANGES, RANGE_ELEMENTS, SqlType, type_by_oid
+from txndb.sql.types.datetime import clock, fromtemplate, interval, templates
 from txndb.sql.types.datetime import functions as datefns
 from txndb.sql.types.functions import arrays, extensions, jsonrows
 from txndb.sql.types.functions import rare as rarefunctions
+from txndb.sql.types.functions.operatortable import OPERATORS
 from txndb.sql.types.functions.rare import DEGREE
 from txndb.sql.types.json import access as jsonaccess
-from txndb.sql.types.nested import ranges
+from txndb.sql.types.json import path as jsonpath
+from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.numeric import decimals, numericmath
 from txndb.sql.types.numeric import templates as numbertemplates
 from txndb.sql.types.ordering import elements, sort_key
-from txndb.sql.types.text import identifiers, lettercase, patterns, regexes, regexfns, strings
+from txndb.sql.types.text import (
+    citext,
+    identifiers,
+    lettercase,
+    patterns,
+    regexes,
+    regexfns,
+    strings,
+)
 from txndb.sql.types.textio import text_formatter
 
 Build = Callable[[tuple[SqlType, ...]], tuple[Callable[..., Any], str | None]]
@@ -422,8 +433,8 @@ def _makers() -> Rows:
         yield "make_interval", FunctionRow((_INT4,) * count, _INTERVAL, d.make_interval)
     yield "make_interval", FunctionRow((_INT4,) * 6 + (_FLOAT8,), _INTERVAL, d.make_interval)
     yield "to_timestamp", FunctionRow((_FLOAT8,), _STAMPTZ, d.from_unix_seconds)
-    yield "to_timestamp", FunctionRow((_TEXT, _TEXT), _STAMPTZ, templates.to_timestamp, needs="session")
-    yield "to_date", FunctionRow((_TEXT, _TEXT), _DATE, templates.to_date)
+    yield "to_timestamp", FunctionRow((_TEXT, _TEXT), _STAMPTZ, fromtemplate.to_timestamp, needs="session")
+    yield "to_date", FunctionRow((_TEXT, _TEXT), _DATE, fromtemplate.to_date)
     yield "to_char", FunctionRow((_STAMP, _TEXT), _TEXT, templates.timestamp_to_char)
     yield "to_char", FunctionRow((_STAMPTZ, _TEXT), _TEXT, templates.timestamptz_to_char, needs="session")
     yield "to_char", FunctionRow((_INTERVAL, _TEXT), _TEXT, templates.interval_to_char)
@@ -471,8 +482,20 @@ def _clock() -> Rows:
 def _of_types() -> Rows:
     for name, args, result, fn in (*jsonrows.plain_functions(), *network.FUNCTIONS, *bits.FUNCTIONS):
         yield name, FunctionRow(args, result, fn)
-    for name, args, result, fn in ranges.functions():
+        if name.startswith("jsonb_path_"):
+            yield f"{name}_tz", FunctionRow(args, result, jsonpath.zoned(fn), needs="session")
+    for name, args, result, fn in (
+        *ranges.functions(),
+        *multiranges.functions(),
+        *citext.FUNCTIONS,
+        *hardware.FUNCTIONS,
+    ):
         yield name, FunctionRow(args, result, fn)
+    for oid, one in MULTIRANGES.items():
+        yield (
+            type_by_oid(oid).name,
+            FunctionRow((), oid, multiranges.of, strict=False, variadic=one, variadic_least=0),
+        )
     for oid, element in RANGE_ELEMENTS.items():
         for args in ((element, element), (element, element, _TEXT)):
             name = type_by_oid(oid).name
@@ -526,6 +549,7 @@ def _more() -> Rows:
     yield "gcd", FunctionRow((_NUMERIC, _NUMERIC), _NUMERIC, decimals.greatest_common)
     yield "lcm", FunctionRow((_NUMERIC, _NUMERIC), _NUMERIC, decimals.least_common)
     yield "timestamp", FunctionRow((_DATE, _TIME), _STAMP, clock.date_and_time)
+    yield "timestamptz", FunctionRow((_DATE, _TIME), _STAMPTZ, clock.date_and_time_in_zone, needs="session")
     yield "timestamptz", FunctionRow((_DATE, _TIMETZ), _STAMPTZ, clock.date_and_timetz)
     yield (
         "length",
@@ -540,6 +564,22 @@ def _more() -> Rows:
                 fn = datefns.overlapper(t, second == _INTERVAL, fourth == _INTERVAL)
                 needs = "session" if t == _STAMPTZ and _INTERVAL in (second, fourth) else None
                 yield "overlaps", FunctionRow((t, second, t, fourth), _BOOL, fn, None, False, "i", needs)
+
+
+def _spelled_operators() -> Rows:
+    """Operators of numbers and texts by the names of their functions; and binary forms."""
+    words = {"=": "eq", "<>": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
+    words |= {"+": "pl", "-": "mi", "*": "mul", "/": "div"}
+    for oid in (_BOOL, _INT2, _INT4, _INT8, _FLOAT4, _FLOAT8):
+        type_ = type_by_oid(oid)
+        yield f"{type_.name}send", FunctionRow((oid,), _BYTEA, binary_encoder(type_))
+        for sign, word in words.items():
+            for row in OPERATORS[sign]:
+                if row.args == (oid, oid):
+                    yield type_.name + word, FunctionRow(row.args, row.result, row.fn, row.source)
+    yield "textcat", FunctionRow((_TEXT, _TEXT), _TEXT, strings.concatenate)
+    yield "texteq", FunctionRow((_TEXT, _TEXT), _BOOL, str.__eq__)
+    yield "uuid_send", FunctionRow((_UUID,), _BYTEA, bytes)
 
 
 def _enums() -> Rows:
@@ -578,6 +618,7 @@ def _collect() -> dict[str, list[FunctionRow]]:
         _clock(),
         _of_types(),
         _enums(),
+        _spelled_operators(),
         _more(),
         _others(),
     ):

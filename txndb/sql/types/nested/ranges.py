@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from txndb.encoding.keys import encode_decimal, encode_int
 from txndb.errors import sql_error
 from txndb.sql.types.core import RANGE_ELEMENTS
+from txndb.sql.types.definition import Row
 
 EMPTY: Final = "empty"
 _DISCRETE: Final = {
@@ -73,8 +74,9 @@ def make(oid: int, lower: Any, upper: Any, lower_included: bool, upper_included:
         raise sql_error("22000", "range lower bound must be less than or equal to range upper bound")
     discrete = _DISCRETE.get(oid)
     if discrete is not None:
-        lower, lower_included = _moved(lower, not lower_included, discrete), True
-        upper, upper_included = _moved(upper, upper_included, discrete), False
+        first, end = _moved(lower, not lower_included, discrete), _moved(upper, upper_included, discrete)
+        lower, lower_included = first, lower_included or first != lower  # an infinite date does not move
+        upper, upper_included = end, upper_included and end == upper
     lower_included, upper_included = (
         lower_included and lower is not None,
         upper_included and upper is not None,
@@ -328,7 +330,6 @@ def _field(read: Callable[[Range], Any], nothing: Any) -> Callable[[str], Any]:
 
 
 _BOOL: Final = 16
-Row = tuple[str, tuple[int, ...], int, Callable[..., Any]]
 
 
 def operators() -> list[Row]:

@@ -62,7 +62,7 @@ INFINITY: Final = Decimal("Infinity")
 _QUANTA: Final = tuple(Decimal(1).scaleb(-scale) for scale in range(64))
 # Possessive, so that a long text that ends badly is refused in one pass.
 _TEXT: Final = re.compile(
-    r"\s*+([+-]?(?:[0-9]++(?:\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?)\s*+\Z", re.ASCII
+    r"\s*+([+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?)\s*+\Z", re.ASCII
 )
 _PLAIN: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?\Z", re.ASCII)
 _PLAIN_CHARACTERS_MAX: Final = 1000

@@ -337,6 +337,8 @@ class _Reader:
                 self.digits += character
         elif character == "." and not point and "." in self.parsed.marks:
             self.digits += "."
+        elif character in "+-" and any(mark in self.parsed.marks for mark in ("MI", "PL", "SG")):
+            self.sign = self.sign or character
         self.at += 1
         follows = text[self.at : self.at + 1]
         if self.anchored and not self.sign and follows and follows in "+-":

@@ -278,13 +278,23 @@ def string_to_array(
 
 
 _FORMAT_SPECIFIER: Final = re.compile(
-    r"%(?:(?P<position>[0-9]+)\$)?(?P<flag>-?)(?P<width>[0-9]*)(?P<kind>.?)", re.DOTALL
+    r"%(?:(?P<position>[0-9]+)\$)?(?P<flag>-?)(?P<width>\*(?:[0-9]+\$)?|[0-9]*)(?P<kind>.?)", re.DOTALL
 )
 
 
 def format_sql(template: str, arguments: list[str | None]) -> str:
     """format(template, …): %s text, %I identifier, %L literal, with positions and widths."""
-    out, at, following, length = [], 0, 0, 0
+    out, at, taken, length = [], 0, 0, 0
+
+    def take(position: str | None) -> str | None:
+        nonlocal taken
+        taken = _format_number(position) if position else taken + 1
+        if taken < 1:
+            raise sql_error("22023", "format specifies argument 0, but arguments are numbered from 1")
+        if taken > len(arguments):
+            raise sql_error("22023", "too few arguments for format()")
+        return arguments[taken - 1]
+
     for found in _FORMAT_SPECIFIER.finditer(template):
         out.append(template[at : found.start()])
         at = found.end()
@@ -294,17 +304,13 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
             continue
         if kind not in ("s", "I", "L"):
             raise _bad_specifier(kind)
-        index = _format_number(found["position"]) - 1 if found["position"] else following
-        if index < 0:
-            raise sql_error("22023", "format specifies argument 0, but arguments are numbered from 1")
-        if index >= len(arguments):
-            raise sql_error("22023", "too few arguments for format()")
-        following = index + 1
-        text = _formatted(kind, arguments[index])
-        width = _format_number(found["width"] or "0")
+        given = (take(found["width"][1:-1]) if "*" in found["width"] else found["width"]) or "0"
+        if not re.fullmatch("-?[0-9]+", given):
+            raise sql_error("22P02", f'invalid input syntax for type integer: "{given}"')
+        text, width = _formatted(kind, take(found["position"])), _format_number(given.lstrip("-"))
         length += max(width, len(text))
         _bounded(length)
-        out.append(text.ljust(width) if found["flag"] else text.rjust(width))
+        out.append(text.ljust(width) if found["flag"] or given[0] == "-" else text.rjust(width))
     return "".join(out) + template[at:]
 
 

@@ -1,0 +1,230 @@
+"""to_date and to_timestamp: reading a text under a template (PostgreSQL manual, "Data Type Formatting Functions")."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NoReturn
+
+from txndb.errors import sql_error
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.datetime import calendar
+from txndb.sql.types.datetime.calendar import DAY_NAMES, DAY_US, MONTH_NAMES, SECOND_US
+from txndb.sql.types.datetime.templates import ROMAN, Piece, pieces_of
+
+_NUMBERS: Final = {
+    **{name: ("year", len(name)) for name in ("YYYY", "YYY", "YY", "Y", "IYYY", "IYY", "IY", "I")},
+    **{name: (name, len(name)) for name in ("MM", "DD", "DDD", "D", "MI", "SS", "WW", "W", "CC", "Q")},
+    **{f"FF{digits}": ("US", digits) for digits in range(1, 7)},
+    **{
+        "HH24": ("HH", 2),
+        "HH12": ("HH", 2),
+        "HH": ("HH", 2),
+        "MS": ("MS", 3),
+        "US": ("US", 6),
+        "J": ("J", 7),
+    },
+    **{"SSSS": ("SSSS", 5), "SSSSS": ("SSSS", 5), "IW": ("WW", 2), "ID": ("D", 1), "IDDD": ("DDD", 3)},
+    **{"TZH": ("TZH", 2), "TZM": ("TZM", 2), "Y,YYY": ("year", 5)},
+}
+"""What each pattern gives, and its digits where no separator follows."""
+_WORDS: Final = {
+    "MONTH": ("MM", MONTH_NAMES),
+    "MON": ("MM", tuple(name[:3] for name in MONTH_NAMES)),
+    "RM": ("MM", ROMAN),
+    "DAY": ("D", DAY_NAMES),
+    "DY": ("D", tuple(name[:3] for name in DAY_NAMES)),
+    **dict.fromkeys(("AM", "PM", "A.M.", "P.M."), ("half", ("AM", "PM", "A.M.", "P.M."))),
+    **dict.fromkeys(("AD", "BC", "A.D.", "B.C."), ("era", ("AD", "BC", "A.D.", "B.C."))),
+}
+"""What each pattern gives: the place of its word, from 1."""
+_GREGORIAN: Final = re.compile(r"Y.*|MM|MON.*|RM|D+|W+")
+_INTEGER: Final = re.compile(r"\s*[+-]?[0-9]+", re.ASCII)
+_THOUSANDS: Final = re.compile(r"[0-9]+,[0-9]{3}")
+_BLANKS: Final = re.compile(r"\s*", re.ASCII)
+_SEPARATOR: Final = re.compile(r"[\s!-/:-@\[-`{-~]", re.ASCII)
+
+
+def _refuse(message: str, detail: str = "") -> NoReturn:
+    raise sql_error("22007", message, detail=detail)
+
+
+class Reading:
+    """The fields of a text. With `exact`, as in JSON paths, it has all of the template and nothing else."""
+
+    def __init__(self, text: str, template: str, *, exact: bool = False) -> None:
+        self.fields: dict[str, int] = {}
+        self._text, self._at, self._exact = text, 0, exact
+        self._fixed = exact or template[:2] == "FX"
+        self._patterns: set[str] = set()
+        self._spare = 0
+        """Blanks and separators that were passed beyond those of the template."""
+        self._west = False
+        pieces = pieces_of(template)
+        self._pass_blanks()
+        for piece, follows in zip(pieces, (*pieces[1:], None), strict=False):
+            if self._at >= len(text):
+                if exact:
+                    _refuse("input string is too short for datetime format")
+                break
+            if piece.field:
+                self._field(piece, follows)
+            else:
+                self._literal(piece)
+        if exact and text[self._at :].strip():
+            _refuse("trailing characters remain in input string after datetime format")
+
+    def _pass_blanks(self) -> None:
+        found = None if self._fixed else _BLANKS.match(self._text, self._at)
+        if found is not None:
+            self._spare += len(found[0])
+            self._at += len(found[0])
+
+    def _literal(self, piece: Piece) -> None:
+        """A separator stands for one or for nothing; another character for any, of which a passed blank will do."""
+        if self._exact:
+            if not piece.quoted and piece.text not in "-./,':; ":
+                _refuse(f'invalid datetime format separator: "{piece.text}"')
+            if not self._text.startswith(piece.text, self._at):
+                _refuse(f'unmatched format character "{piece.text}"')
+        for character in piece.text:
+            if self._fixed:
+                moves = True
+            elif not piece.quoted and _SEPARATOR.match(character):
+                moves = _SEPARATOR.match(self._text, self._at) is not None
+            else:
+                moves = self._spare <= 0
+            self._at += moves
+            self._spare -= not moves
+
+    def _field(self, piece: Piece, follows: Piece | None) -> None:
+        name = piece.field.upper()
+        self._pass_blanks()
+        self._patterns.add(name)
+        if self._by_weeks and any(map(_GREGORIAN.fullmatch, self._patterns)):
+            _refuse("invalid combination of date conventions")
+        if name in _WORDS:
+            key, value = _WORDS[name][0], self._word(piece.field, _WORDS[name][1])
+        elif name in _NUMBERS:
+            key, value = _NUMBERS[name][0], self._number(piece, follows)
+        else:
+            raise sql_error("0A000", f'formatting field "{piece.field}" is only supported in to_char')
+        if self.fields.get(key, 0) not in (0, value):
+            _refuse(f'conflicting values for "{piece.field}" field in formatting string')
+        self.fields[key], self._spare = value, 0
+        self._pass_blanks()
+
+    @property
+    def _by_weeks(self) -> bool:
+        return any(name[0] == "I" for name in self._patterns)
+
+    def _word(self, name: str, words: tuple[str, ...]) -> int:
+        rest = self._text[self._at : self._at + 20]
+        word = max((w for w in words if rest.lower().startswith(w.lower())), key=len, default="")
+        if not word:
+            detail = "The given value did not match any of the allowed values for this field."
+            _refuse(f'invalid value "{rest.partition(" ")[0]}" for "{name}"', detail)
+        self._at += len(word)
+        return words.index(word) + 1
+
+    def _number(self, piece: Piece, follows: Piece | None) -> int:
+        name, (key, width) = piece.field, _NUMBERS[piece.field]
+        if name == "TZH":
+            sign = self._text[self._at : self._at + 1]
+            signed = sign in ("+", "-", " ")
+            self._west = sign == "-" if signed else self._spare > 0 and self._text[self._at - 1] == "-"
+            self._at += signed
+        crowded = follows is not None and (follows.text.isdigit() or follows.field in _NUMBERS)
+        crowded = crowded and follows is not None and follows.field != "TZH"
+        digits = self._digits(name, width, crowded and piece.fill and not piece.suffix)
+        self._at += len(piece.suffix)
+        value = int(digits)
+        if key in ("MS", "US"):
+            return int(value * 10 ** max((3 if key == "MS" else 6) - len(digits), 0))
+        if key == "year" and width < 4 and len(digits) < 4:  # the one nearest to 2020
+            return value + (2000 if value < 70 else 1900 if value < 100 else 2000 if value < 520 else 1000)
+        return value % 7 + 1 if name == "ID" else value
+
+    def _digits(self, name: str, width: int, exactly: bool) -> str:
+        text, at = self._text, self._at
+        pattern = _THOUSANDS if name == "Y,YYY" else _INTEGER
+        found = pattern.match(text, at, at + width if exactly else len(text))
+        if found is None or (exactly and len(found[0]) < width):
+            detail = "Value must be an integer." if found is None else f"Field requires {width} characters."
+            _refuse(f'invalid value "{text[at : at + width]}" for "{name}"', detail)
+        digits, self._at = found[0].replace(",", ""), found.end()
+        if len(digits) > 20 or not -(2**31) <= int(digits) < 2**31:
+            detail = "Value must be in the range -2147483648 to 2147483647."
+            raise sql_error("22008", f'value for "{name}" in source string is out of range', detail=detail)
+        return digits
+
+    def _overflow(self) -> NoReturn:
+        raise sql_error("22008", f'date/time field value out of range: "{self._text}"')
+
+    def _year(self) -> int:
+        """Astronomical: 0 is 1 BC."""
+        year, century = self.fields.get("year", 0), self.fields.get("CC", 0)
+        if century and not (year and self._patterns.isdisjoint(("YY", "Y", "IY", "I"))):
+            within = (year % 100 or 100) if year else 100 if self.fields.get("era") in (2, 4) else 1
+            year = (abs(century) * 100 - 100 + within) * (1 if century > 0 else -1)
+        if self.fields.get("era") in (2, 4):
+            year = -year
+        return year + (year < 0)
+
+    def days(self) -> int:
+        """The date."""
+        get, year = self.fields.get, self._year()
+        if get("J"):
+            return self.fields["J"] - calendar.EPOCH_JULIAN
+        week, ordinal = get("WW", 0), get("DDD", 0)
+        if week:
+            ordinal = week * 7 - 6 + ((get("D", 2) - 2) % 7 if self._by_weeks else 0)
+        month, day = get("MM") or 1, get("DD") or (get("W") or 1) * 7 - 6
+        if ordinal and (month == 1 or day == 1):
+            if not year and "era" not in self.fields:
+                _refuse("cannot calculate day of year without year information")
+            if self._by_weeks:
+                fourth = calendar.days_of(year, 1, 4)
+                return fourth - (calendar.weekday(fourth) - 1) % 7 + ordinal - 1
+            if not 1 <= ordinal <= 365 + calendar.is_leap(year):
+                self._overflow()
+            return calendar.days_of(year, 1, 1) + ordinal - 1
+        if not 1 <= month <= 12 or not 1 <= day <= calendar.month_days(year, month):
+            self._overflow()
+        return calendar.days_of(year, month, day)
+
+    def time_us(self) -> int:
+        """The time of day."""
+        get = self.fields.get
+        seconds = get("SSSS", 0)
+        hour, minute = get("HH") or seconds // 3600, get("MI") or seconds // 60 % 60
+        second, micro = get("SS") or seconds % 60, get("MS", 0) * 1000 + get("US", 0)
+        if get("half") or not self._patterns.isdisjoint(("HH", "HH12")):
+            if not 1 <= hour <= 12:
+                hint = "Use the 24-hour clock, or give an hour between 1 and 12."
+                raise sql_error("22007", f'hour "{hour}" is invalid for the 12-hour clock', hint=hint)
+            hour = hour % 12 + 12 * (get("half") in (2, 4))
+        if not (0 <= hour < 24 and 0 <= minute < 60 and 0 <= second < 60 and 0 <= micro < SECOND_US):
+            self._overflow()
+        precision = min((int(name[2]) for name in self._patterns if name[:2] == "FF"), default=6)
+        return calendar.round_timestamp(((hour * 60 + minute) * 60 + second) * SECOND_US + micro, precision)
+
+    def offset(self) -> int | None:
+        """Seconds east, if the text says them."""
+        if self._patterns.isdisjoint(("TZH", "TZM")):
+            return None
+        hours, minutes = self.fields.get("TZH", 0), self.fields.get("TZM", 0)
+        if not (0 <= hours < 16 and 0 <= minutes < 60):
+            raise sql_error("22009", f'time zone displacement out of range: "{self._text}"')
+        return (hours * 3600 + minutes * 60) * (-1 if self._west else 1)
+
+
+def to_date(text: str, template: str) -> int:
+    """to_date(text, template)."""
+    return calendar.checked_date(Reading(text, template).days())
+
+
+def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
+    """to_timestamp(text, template); without an offset, in the session's zone."""
+    found = Reading(text, template)
+    local, east = found.days() * DAY_US + found.time_us(), found.offset()
+    return calendar.from_zone(local, ctx.zone) if east is None else calendar.checked(local - east * SECOND_US)

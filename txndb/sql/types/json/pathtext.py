@@ -1,0 +1,409 @@
+"""The text of SQL/JSON paths, both ways: `$.items[*] ? (@.price > $max).name`.
+
+A JSONPATH value is its text in PostgreSQL's own spelling. `parse` gives a tree of tuples, whose first item says what
+it is.
+"""
+
+from __future__ import annotations
+
+import re
+from decimal import Decimal
+from functools import lru_cache
+from json.encoder import encode_basestring
+from typing import Any, Final, NoReturn
+
+from txndb.errors import sql_error
+from txndb.sql.types.json.text import dump
+from txndb.sql.types.numeric import decimals
+from txndb.sql.types.text import regexes
+
+Node = tuple[Any, ...]
+
+_TOKEN: Final = re.compile(
+    r"""\s*(?:
+    (?P<string>"(?:[^"\\]|\\.)*")
+    |(?P<number>(?>(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?>[eE][+-]?[0-9]+)?+(?!\w))
+    |(?P<variable>\$(?:"(?:[^"\\]|\\.)*"|\w+))
+    |(?P<mark>\*\*|&&|\|\||==|!=|<>|<=|>=|[$@.\[\](){},?!*+\-/%<>=])
+    |(?P<word>(?!\d)(?:\w|\\u\{\w*\}|\\.)+)
+    )""",
+    re.VERBOSE | re.DOTALL,
+)
+_COMPARISONS: Final = {
+    "==": "==",
+    "!=": "!=",
+    "<>": "!=",
+    "<": "<",
+    "<=": "<=",
+    ">": ">",
+    ">=": ">=",
+}
+_PREDICATES: Final = frozenset(("or", "and", "not", "compare", "exists", "regex", "starts", "unknown"))
+_METHODS: Final = ("type", "size", "double", "ceiling", "floor", "abs", "keyvalue", "datetime")
+_LITERALS: Final = {"true": True, "false": False, "null": None}
+
+
+# --- reading
+
+
+class _Parser:
+    """One parse, by recursive descent."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.tokens: list[tuple[str, str]] = []
+        at = 0
+        end = len(text.rstrip())
+        while at < end:
+            found = _TOKEN.match(text, at)
+            if found is None or found.lastgroup is None:
+                self.fail(text[at:].strip()[:1])
+            self.tokens.append((found.lastgroup, found[found.lastgroup]))
+            at = found.end()
+        self.at = 0
+        self.filters = self.brackets = 0
+        """How many are open: `@` and `last` mean something only there."""
+
+    def fail(self, near: str = "") -> NoReturn:
+        if not near and self.at >= len(self.tokens):
+            raise sql_error("42601", "syntax error at end of jsonpath input")
+        near = near or self.tokens[self.at][1]
+        raise sql_error("42601", f'syntax error at or near "{near}" of jsonpath input')
+
+    @property
+    def mark(self) -> str:
+        """The token, if it is a sign or a word."""
+        if self.at >= len(self.tokens):
+            return ""
+        kind, text = self.tokens[self.at]
+        return text.lower() if kind in ("mark", "word") else ""
+
+    def take(self, mark: str) -> bool:
+        found = self.mark == mark
+        self.at += found
+        return found
+
+    def need(self, mark: str) -> None:
+        if not self.take(mark):
+            self.fail()
+
+    def whole(self) -> Node:
+        """The mode and the path."""
+        strict = self.take("strict")
+        if not strict:
+            self.take("lax")
+        if not self.tokens:
+            raise sql_error("22P02", f'invalid input syntax for type jsonpath: "{self.text}"')
+        found = self.condition()
+        if self.at < len(self.tokens):
+            self.fail()
+        return "strict" if strict else "lax", found
+
+    def condition(self) -> Node:
+        left = self.conjunction()
+        while self.mark == "||":
+            self.predicate(left)
+            self.at += 1
+            left = ("or", left, self.predicate(self.conjunction()))
+        return left
+
+    def predicate(self, node: Node) -> Node:
+        """The node, if it is true or false by itself: a path is not, even if it leads to such a value."""
+        if _bare(node)[0] not in _PREDICATES:
+            self.fail()
+        return node
+
+    def conjunction(self) -> Node:
+        left = self.negation()
+        while self.mark == "&&":
+            self.predicate(left)
+            self.at += 1
+            left = ("and", left, self.predicate(self.negation()))
+        return left
+
+    def negation(self) -> Node:
+        if self.take("!"):
+            return "not", self.predicate(self.negation())
+        return self.comparison()
+
+    def comparison(self) -> Node:
+        if self.take("exists"):
+            self.need("(")
+            inner = self.condition()
+            self.need(")")
+            return "exists", inner
+        left = self.sum()
+        if self.mark in _COMPARISONS:
+            operator = _COMPARISONS[self.mark]
+            self.at += 1
+            return "compare", operator, left, self.sum()
+        if self.take("like_regex"):
+            pattern = self.string()
+            flags = self.string() if self.take("flag") else ""
+            like_regex("", pattern, flags)
+            return "regex", left, pattern, "".join(flag for flag in "ismxq" if flag in flags)
+        if self.take("starts"):
+            self.need("with")
+            return "starts", left, self.primary()
+        if self.mark == "is" and left[0] in ("parens", "compare", "and", "or", "not"):
+            self.at += 1
+            self.need("unknown")
+            return "unknown", left
+        return left
+
+    def string(self) -> str:
+        if self.at >= len(self.tokens) or self.tokens[self.at][0] != "string":
+            self.fail()
+        self.at += 1
+        return _unquoted(self.tokens[self.at - 1][1])
+
+    def sum(self) -> Node:
+        left = self.product()
+        while self.mark in ("+", "-"):
+            self.at += 1
+            left = ("arithmetic", self.tokens[self.at - 1][1], left, self.product())
+        return left
+
+    def product(self) -> Node:
+        left = self.signed()
+        while self.mark in ("*", "/", "%"):
+            self.at += 1
+            left = ("arithmetic", self.tokens[self.at - 1][1], left, self.signed())
+        return left
+
+    def signed(self) -> Node:
+        if self.mark in ("+", "-"):
+            self.at += 1
+            sign, inner = self.tokens[self.at - 1][1], _bare(self.signed())
+            if _is_number(inner):
+                return "value", decimals.negate(inner[1]) if sign == "-" else inner[1]
+            return "sign", sign, inner
+        return self.path()
+
+    def path(self) -> Node:
+        start = self.primary()
+        steps: list[Node] = []
+        while True:
+            if self.take("."):
+                steps.append(self.member())
+            elif self.take("["):
+                self.brackets += 1
+                steps.append(self.subscripts())
+                self.brackets -= 1
+            elif self.take("?"):
+                self.need("(")
+                self.filters += 1
+                steps.append(("filter", self.predicate(self.condition())))
+                self.filters -= 1
+                self.need(")")
+            else:
+                return ("path", start, tuple(steps)) if steps else start
+
+    def primary(self) -> Node:
+        if self.at >= len(self.tokens):
+            self.fail()
+        kind, text = self.tokens[self.at]
+        self.at += 1
+        if text == "(" and kind == "mark":
+            inner = self.condition()
+            self.need(")")
+            return "parens", inner
+        if text in ("$", "@", "last") and kind != "string":
+            if text == "@" and not self.filters:
+                raise sql_error("42601", "@ is not allowed in root expressions")
+            if text == "last" and not self.brackets:
+                raise sql_error("42601", "LAST is allowed only in array subscripts")
+            return (text,)
+        if kind == "variable":
+            return "variable", _unquoted(text[1:]) if text[1] == '"' else text[1:]
+        if kind == "string":
+            return "value", _unquoted(text)
+        if kind == "number":
+            return "value", decimals.parse_numeric(text)
+        if text in _LITERALS:
+            return "value", _LITERALS[text]
+        self.at -= 1
+        self.fail()
+
+    def member(self) -> Node:
+        if self.at >= len(self.tokens):
+            self.fail()
+        kind, text = self.tokens[self.at]
+        self.at += 1
+        if kind == "string":
+            return "member", _unquoted(text)
+        if text == "*":
+            return ("members",)
+        if text == "**":
+            return self.deep()
+        if kind != "word":
+            self.at -= 1
+            self.fail()
+        if text in _METHODS and self.take("("):
+            template = self.string() if text == "datetime" and self.mark != ")" else None
+            self.need(")")
+            return "method", text, template
+        return "member", _unescaped(text)
+
+    def deep(self) -> Node:
+        if not self.take("{"):
+            return "deep", 0, None
+        low = self.level()
+        high = self.level() if self.take("to") else low
+        self.need("}")
+        return "deep", low, high
+
+    def level(self) -> int | None:
+        if self.take("last"):
+            return None
+        if self.at >= len(self.tokens) or not re.fullmatch("[0-9]{1,9}", self.tokens[self.at][1]):
+            self.fail()
+        self.at += 1
+        return int(self.tokens[self.at - 1][1])
+
+    def subscripts(self) -> Node:
+        if self.take("*"):
+            self.need("]")
+            return ("items",)
+        ranges = []
+        while True:
+            low = self.sum()
+            ranges.append((low, self.sum() if self.take("to") else None))
+            if not self.take(","):
+                self.need("]")
+                return "subscripts", tuple(ranges)
+
+
+def _bare(node: Node) -> Node:
+    while node[0] == "parens":
+        node = node[1]
+    return node
+
+
+def _is_number(node: Node) -> bool:
+    return node[0] == "value" and isinstance(node[1], Decimal)
+
+
+_ESCAPE: Final = re.compile(
+    r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|u\{([0-9a-fA-F]{1,6})\}|(.))", re.DOTALL
+)
+_CONTROLS: Final = dict(zip("bfnrtv", "\b\f\n\r\t\v", strict=True))
+
+
+def _escaped(found: re.Match[str]) -> str:
+    if found[4] is not None and found[4] not in "ux":
+        return _CONTROLS.get(found[4], found[4])
+    code = int(found[1] or found[2] or found[3] or "-1", 16)
+    if code == 0:
+        raise sql_error("22P05", "unsupported Unicode escape sequence")
+    if not 0 < code <= 0x10FFFF:
+        raise sql_error("42601", f'invalid escape sequence at or near "{found[0]}" of jsonpath input')
+    return chr(code)
+
+
+def _unescaped(text: str) -> str:
+    try:
+        return _ESCAPE.sub(_escaped, text).encode("utf-16", "surrogatepass").decode("utf-16")
+    except UnicodeDecodeError:
+        detail = "Unicode surrogates must come in pairs."
+        raise sql_error("22P02", "invalid input syntax for type jsonpath", detail=detail) from None
+
+
+def _unquoted(text: str) -> str:
+    return _unescaped(text[1:-1])
+
+
+def like_regex(value: str, pattern: str, flags: str) -> bool:
+    """A test by one of PostgreSQL's regular expressions, under XQuery's flags."""
+    if flags.strip("ismxq"):
+        detail = f'Unrecognized flag character "{flags.strip("ismxq")[0]}" in LIKE_REGEX predicate.'
+        raise sql_error("42601", "invalid input syntax for type jsonpath", detail=detail)
+    if "x" in flags and "q" not in flags:
+        raise sql_error("0A000", 'XQuery "x" flag (expanded regular expressions) is not implemented')
+    lines = ("pn", "sw")["s" in flags]["m" in flags]
+    return (
+        regexes.find(value, pattern, "i" * ("i" in flags) + ("q" if "q" in flags else lines), False)
+        is not None
+    )
+
+
+@lru_cache(maxsize=512)
+def parse(text: str) -> Node:
+    """The mode and the tree of a path."""
+    return _Parser(text).whole()
+
+
+# --- writing
+
+
+def canonical(text: str) -> str:
+    """A JSONPATH value: the path as PostgreSQL writes it."""
+    mode, tree = parse(text)
+    return ("strict " if mode == "strict" else "") + _text(tree, 0)
+
+
+_LEVELS: Final = {"or": 1, "and": 2, "compare": 4, "+": 5, "-": 5, "*": 6, "/": 6, "%": 6}
+
+
+def _infix(sign: str, level: int, left: Node, right: Node, outer: int) -> str:
+    return _bracketed(f"{_text(left, level)} {sign} {_text(right, level)}", level, outer)
+
+
+def _bracketed(text: str, level: int, outer: int) -> str:
+    return f"({text})" if level <= outer or not outer else text
+
+
+def _text(node: Node, outer: int) -> str:
+    match node:
+        case ("parens", inner):
+            return _text(inner, outer)
+        case ("value", value):
+            return dump(value)
+        case ("variable", name):
+            return "$" + encode_basestring(name)
+        case ("or" | "and" as word, left, right):
+            return _infix("||" if word == "or" else "&&", _LEVELS[word], left, right, outer)
+        case ("compare", sign, left, right):
+            return _infix(sign, 4, left, right, outer)
+        case ("arithmetic", sign, left, right):
+            return _infix(sign, _LEVELS[sign], left, right, outer)
+        case ("not", inner):
+            return f"!({_text(inner, -1)})"
+        case ("exists", inner):
+            return f"exists ({_text(inner, -1)})"
+        case ("unknown", inner):
+            return f"({_text(inner, -1)}) is unknown"
+        case ("sign", sign, inner):
+            return _bracketed(sign + _text(inner, 7), 7, outer)
+        case ("regex", left, pattern, flags):
+            flag = f" flag {encode_basestring(flags)}" if flags else ""
+            return _bracketed(f"{_text(left, 4)} like_regex {encode_basestring(pattern)}{flag}", 4, outer)
+        case ("starts", left, right):
+            return _infix("starts with", 4, left, right, outer)
+        case ("path", start, steps):
+            head = _text(start, 7)
+            if _is_number(_bare(start)) or _bare(start)[0] in ("not", "exists", "unknown"):
+                head = f"({head})"
+            return head + "".join(map(_step_text, steps))
+    return str(node[0])
+
+
+def _step_text(step: Node) -> str:
+    match step:
+        case ("member", name):
+            return "." + encode_basestring(name)
+        case ("members",):
+            return ".*"
+        case ("items",):
+            return "[*]"
+        case ("method", name, template):
+            return f".{name}({'' if template is None else encode_basestring(template)})"
+        case ("filter", condition):
+            return f"?({_text(condition, -1)})"
+        case ("deep", low, high):
+            if (low, high) == (0, None):
+                return ".**"
+            first, last = ("last" if level is None else level for level in (low, high))
+            return f".**{{{last if low == high else f'{first} to {last}'}}}"
+    ranges = (_text(a, -1) + (f" to {_text(b, -1)}" if b is not None else "") for a, b in step[1])
+    return f"[{','.join(ranges)}]"

@@ -1,0 +1,77 @@
+"""The dates and times that `.datetime()` makes of strings in a JSON path."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.datetime import calendar
+from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
+from txndb.sql.types.datetime.fromtemplate import Reading
+
+_CLOCK: Final = frozenset(("HH", "MI", "SS", "MS", "US", "SSSS", "half"))
+_ISO: Final = (
+    "YYYY-MM-DD",
+    *(
+        f"{date}HH24:MI:SS{fraction}{zone}"
+        for date in ('YYYY-MM-DD"T"', "YYYY-MM-DD ", "")
+        for fraction in ("", ".US")
+        for zone in ("", "TZH", "TZH:TZM")
+    ),
+)
+
+
+class When(NamedTuple):
+    """A date, a time of day and an offset in seconds east, as far as there are."""
+
+    days: int | None
+    time_us: int | None
+    east: int | None
+
+    @property
+    def kind(self) -> str:
+        if self.time_us is None:
+            return "date"
+        return (
+            f"time{'' if self.days is None else 'stamp'} with{'out' if self.east is None else ''} time zone"
+        )
+
+    def __str__(self) -> str:
+        date, _, era = ("" if self.days is None else calendar.format_date(self.days)).partition(" ")
+        time = "" if self.time_us is None else calendar.format_time(self.time_us)
+        zone = "" if self.east is None else (calendar.format_offset(self.east) + ":00")[:6]
+        return f"{date}{date and time and 'T'}{time}{zone} {era}".rstrip()
+
+
+def read(text: str, template: str | None) -> When:
+    """Without a template, by ISO 8601."""
+    if template is None:
+        for usual in _ISO:
+            with suppress(SqlError):
+                return read(text, usual)
+        hint = "Use a datetime template argument to specify the input data format."
+        raise sql_error("22031", f'datetime format is not recognized: "{text}"', hint=hint)
+    found = Reading(text, template, exact=True)
+    dated, timed = found.fields.keys() - _CLOCK - {"TZH", "TZM"}, found.fields.keys() & _CLOCK
+    if not timed and (not dated or found.offset() is not None):
+        raise sql_error("22007", "datetime format is not timed")
+    days = calendar.checked_date(found.days()) if dated else None
+    return When(days, found.time_us() if timed else None, found.offset())
+
+
+def order_keys(a: When, b: When, ctx: EvalContext | None) -> list[tuple[int, int]] | None:
+    """What the two compare by; None if one has a date and the other none. `ctx` gives a zone that one lacks."""
+    if (a.days is None) != (b.days is None):
+        return None
+    keys = []
+    for one, other in ((a, b), (b, a)):
+        local, east = (one.days or 0) * DAY_US + (one.time_us or 0), one.east or 0
+        if one.east is None and other.east is not None:
+            if ctx is None:
+                message = f"cannot convert value from {one.kind} to {other.kind} without time zone usage"
+                raise sql_error("0A000", message, hint="Use *_tz() function for time zone support.")
+            east = ctx.zone.offset_at(ctx.now_us()) if one.days is None else ctx.zone.offset_of_local(local)
+        keys.append((local - east * SECOND_US, -east if one.days is None else 0))
+    return keys

@@ -1,0 +1,136 @@
+"""Multiranges: sets of ranges of one type.
+
+A value is the values of its ranges in order, parted by blanks; none is empty, and no two overlap or meet. A range is
+therefore a multirange too, and all functions here take either.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import product
+from typing import Any, Final
+
+from txndb.errors import sql_error
+from txndb.sql.types.blanks import BLANKS
+from txndb.sql.types.core import MULTIRANGES, RANGE_ELEMENTS
+from txndb.sql.types.definition import Row
+from txndb.sql.types.nested import ranges
+from txndb.sql.types.nested.ranges import EMPTY
+
+# A possessive group is atomic as well: before Python 3.11.5 its failed last try may keep what it has read.
+_MEMBER: Final = r'empty|[\[(](?>[^\\"\])]|\\.|"(?>[^"\\]|\\.)*+")*+[\])]'
+_FLAGS: Final = re.DOTALL | re.IGNORECASE
+_LITERAL: Final = re.compile(rf"\{{\s*+(?:(?:{_MEMBER})\s*+(?>,\s*+(?:{_MEMBER})\s*+)*+)?\}}", _FLAGS)
+_BOOL: Final = 16
+
+
+def members(value: str) -> list[str]:
+    return [] if value == EMPTY else value.split()
+
+
+def make(values: Iterable[str]) -> str:
+    """The union of ranges or multiranges."""
+    made: list[str] = []
+    for one in sorted((one for value in values for one in members(value)), key=ranges.order_key):
+        if made and (ranges.overlaps(made[-1], one) or ranges.adjacent(made[-1], one)):
+            made[-1] = ranges.merge(made[-1], one)
+        else:
+            made.append(one)
+    return " ".join(made)
+
+
+def of(*values: str | None) -> str | None:
+    """int4multirange(range, …) and its kin."""
+    if values == (None,):
+        return None
+    if None in values:
+        raise sql_error("22004", "multirange values cannot contain null members")
+    return make(filter(None, values))
+
+
+def parse(text: str, parse_range: Callable[[str], str]) -> str:
+    """A literal."""
+    if not _LITERAL.fullmatch(text.strip(BLANKS)):
+        raise sql_error("22P02", f'malformed multirange literal: "{text}"')
+    return make(map(parse_range, re.findall(_MEMBER, text, _FLAGS)))
+
+
+def order_key(value: str) -> tuple[Any, ...]:
+    return tuple(map(ranges.order_key, members(value)))
+
+
+def key_form(value: str) -> bytes:
+    return b"".join(map(ranges.key_form, members(value)))
+
+
+def hull(value: str) -> str:
+    """The least range that holds it."""
+    found = members(value) or [EMPTY]
+    return ranges.merge(found[0], found[-1])
+
+
+def intersection(a: str, b: str) -> str:
+    ones, others, found = members(a)[::-1], members(b)[::-1], []
+    while ones and others:
+        found.append(ranges.intersection(ones[-1], others[-1]))
+        (ones if ranges.not_right_of(ones[-1], others[-1]) else others).pop()
+    return make(found)
+
+
+def _gaps(value: str) -> Iterator[str]:
+    lower, included = None, False
+    for one in filter(None, map(ranges.parts, members(value))):
+        if one.lower is not None:
+            yield ranges.make(0, lower, one.lower, included, not one.lower_included)
+        if one.upper is None:
+            return
+        lower, included = one.upper, not one.upper_included
+    yield ranges.make(0, lower, None, included, False)
+
+
+def difference(a: str, b: str) -> str:
+    return intersection(a, " ".join(_gaps(b)))
+
+
+def _holds(value: str, element: Any) -> bool:
+    return any(ranges.contains_element(one, element) for one in members(value))
+
+
+def _of_hulls(fn: Callable[..., Any], *values: str) -> Any:
+    return fn(*map(hull, values))
+
+
+_TESTS: Final[dict[str, Callable[[str, str], bool]]] = {
+    "@>": lambda a, b: not difference(b, a),
+    "<@": lambda a, b: not difference(a, b),
+    "&&": lambda a, b: bool(intersection(a, b)),
+    **{
+        sign: partial(_of_hulls, fn)
+        for sign, _, _, fn in ranges.operators()
+        if sign in ("<<", ">>", "&<", "&>", "-|-")
+    },
+}
+
+
+def operators() -> Iterator[Row]:
+    """Of each type."""
+    for oid, one in MULTIRANGES.items():
+        for (sign, test), pair in product(_TESTS.items(), ((oid, oid), (oid, one), (one, oid))):
+            yield sign, pair, _BOOL, test
+        yield "@>", (oid, RANGE_ELEMENTS[one]), _BOOL, _holds
+        yield "<@", (RANGE_ELEMENTS[one], oid), _BOOL, lambda element, value: _holds(value, element)
+        yield "+", (oid, oid), oid, of
+        yield "*", (oid, oid), oid, intersection
+        yield "-", (oid, oid), oid, difference
+
+
+def functions() -> Iterator[Row]:
+    """Of each type, but for its constructor."""
+    for oid, one in MULTIRANGES.items():
+        yield "multirange", (one,), oid, of
+        yield "range_merge", (oid,), one, hull
+        for name, args, result, fn in ranges.functions():
+            if args == (one,):
+                yield name, (oid,), result, partial(_of_hulls, fn)

@@ -1,0 +1,83 @@
+"""MONEY: a whole number of cents, written as in the locale C: -$1,234.50."""
+
+from __future__ import annotations
+
+import re
+from decimal import Decimal
+from typing import Final
+
+from txndb.errors import sql_error
+from txndb.sql.types.definition import CastRow, Row, TypeDefinition
+from txndb.sql.types.numeric import decimals
+
+MONEY: Final = 790
+_LITERAL: Final = re.compile(r"\s*+\$?\s*+[-+(]?\s*+\$?\s*+([0-9,]*+\.?[0-9]*+)[-+)$\s]*+", re.ASCII)
+
+
+def _checked(cents: float) -> int:
+    if not -(2**63) <= cents < 2**63:
+        raise sql_error("22003", "money out of range")
+    return round(cents)
+
+
+def _of_number(amount: Decimal | int) -> int:
+    return decimals.to_int(decimals.multiply(Decimal(amount), Decimal(100)), -(2**63), 2**63 - 1, "money")
+
+
+def _parse(text: str) -> int:
+    found = _LITERAL.fullmatch(text)
+    if found is None:
+        raise sql_error("22P02", f'invalid input syntax for type money: "{text}"')
+    sign = "-" if "-" in text or "(" in text else ""
+    return _of_number(decimals.parse_numeric(f"{sign}0{found[1].replace(',', '')}"))
+
+
+def _decode(data: bytes) -> int:
+    if len(data) != 8:
+        raise sql_error("22P03", "incorrect binary data format for type money")
+    return int.from_bytes(data, signed=True)
+
+
+def add(a: int, b: int) -> int:
+    return _checked(a + b)
+
+
+def _ratio(cents: int, by: float) -> float:
+    if by == 0:
+        raise sql_error("22012", "division by zero")
+    return cents / by
+
+
+def _share(cents: int, by: int) -> int:
+    """Cut towards zero; a division by a float rounds."""
+    return _checked((-1 if _ratio(cents, by) < 0 else 1) * (abs(cents) // abs(by)))
+
+
+TYPE: Final = TypeDefinition(
+    oid=MONEY,
+    array=791,
+    name="money",
+    kind="int",
+    length=8,
+    category="N",
+    parse=lambda text, ctx: _parse(text),
+    format=lambda cents: f"{'-' * (cents < 0)}${abs(cents) // 100:,}.{abs(cents) % 100:02d}",
+    encode=lambda cents: cents.to_bytes(8, signed=True),
+    decode=_decode,
+    casts=(
+        *(CastRow(source, MONEY, "assignment", _of_number) for source in (20, 23, 1700)),
+        CastRow(MONEY, 1700, "assignment", lambda cents: Decimal(f"{cents}e-2")),
+    ),
+)
+OPERATORS: Final[tuple[Row, ...]] = (
+    ("+", (MONEY, MONEY), MONEY, add),
+    ("-", (MONEY, MONEY), MONEY, lambda a, b: _checked(a - b)),
+    ("/", (MONEY, MONEY), 701, _ratio),
+    *(("/", (MONEY, by), MONEY, _share) for by in (20, 21, 23)),
+    *(("/", (MONEY, by), MONEY, lambda a, b: _checked(_ratio(a, b))) for by in (700, 701)),
+    *(
+        ("*", pair, MONEY, lambda a, b: _checked(a * b))
+        for by in (20, 21, 23, 700, 701)
+        for pair in ((MONEY, by), (by, MONEY))
+    ),
+)
