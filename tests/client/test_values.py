@@ -48,6 +48,8 @@ VALUES = [
     ("inet", ipaddress.ip_interface("192.0.2.1/24")),
     ("cidr[]", [ipaddress.ip_network("192.0.2.0/24")]),
     ("varbit[]", ["101", ""]),
+    ("int4multirange", driver.Multirange([driver.Range(1, 3), driver.Range(5)])),
+    ("int4multirange[]", [driver.Multirange([driver.Range(1, 3)]), driver.Multirange()]),
     ("int8range", driver.Range(1, None)),
     ("numrange[]", [driver.Range(Decimal("1.5"), Decimal(2), "(]"), driver.Range(empty=True)]),
     ("tstzrange", driver.Range(None, datetime.datetime(2026, 1, 1, tzinfo=UTC), "()")),
@@ -136,6 +138,7 @@ def test_values_that_cannot_be_sent() -> None:
         ),
         ("LIKE 'a%%' AND x = %s", "pyformat", "LIKE 'a%' AND x = $1", (None,)),
         ("a ? b", "pyformat", "a $1 b", (None,)),
+        ("ESCAPE'\\' OR %s = ''", "pyformat", "ESCAPE'\\' OR $1 = ''", (None,)),
         ("a ? b % c", "qmark", "a $1 b % c", (None,)),
         ("e'\\'?' ?", "qmark", "e'\\'?' $1", (None,)),
     ],
@@ -227,12 +230,6 @@ def test_json_that_is_no_object_and_its_question_mark(database: Connect) -> None
     row = connection.execute("SELECT %s, %s IS NULL", (driver.Json([1, "a"]), driver.Json(None))).fetchone()
     assert row == ([1, "a"], False)
     assert connection.execute("SELECT '{}'::jsonb ? 'a'", ()).fetchone() == (False,)
-
-
-def test_multiranges() -> None:
-    value = driver.Multirange([driver.Range(1, 3), driver.Range(5)])
-    assert loader(4451)(b"{[1,3),[5,)}") == value
-    assert adapt(value) == (0, b'{["1","3"),["5",)}')
 
 
 def test_a_prepared_statement_follows_its_own_connections_alter(database: Connect) -> None:

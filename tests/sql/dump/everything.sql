@@ -124,3 +124,10 @@ CREATE TRIGGER instead INSTEAD OF INSERT ON a_calls FOR EACH ROW EXECUTE FUNCTIO
 ALTER TABLE a_trips DISABLE TRIGGER all_gone;
 COMMENT ON TRIGGER touch ON a_trips IS 'counts';
 INSERT INTO a_trips (route, seats) VALUES (ROW(ARRAY[ROW('a "b"', 'meh')::z_place], 1.5), '{2,4}');
+
+CREATE EXTENSION citext;
+CREATE EXTENSION pg_trgm;
+CREATE TABLE mail (address citext UNIQUE DEFAULT 'A@b', others citext[], body text, free int4multirange, fee money);
+CREATE INDEX ON mail USING gin (body gin_trgm_ops);
+CREATE VIEW alike AS SELECT similarity(body, 'word') FROM mail;
+INSERT INTO mail (others, body, free, fee) VALUES ('{X}', 'words', '{[1,3),[5,)}', 1234.5);

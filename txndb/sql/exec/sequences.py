@@ -140,6 +140,7 @@ class SequenceState:
         self.cache = cache
         self.current: dict[int, int] = {}
         self.last: int | None = None
+        """The sequence that was drawn from last."""
         self.written: list[tuple[int, Counter]] = []
         """What setval() wrote in this statement, whose batch is evaluated again after each write."""
         self.read: dict[int, Counter] = {}
@@ -174,7 +175,7 @@ class SequenceState:
                 "2200H", f'nextval: reached {limit[0]} value of sequence "{sequence.name}" ({limit[1]})'
             )
         self.current[sequence.id] = value
-        self.last = value
+        self.last = sequence.id
         return value
 
     def reset(self) -> None:
@@ -206,7 +207,8 @@ def _currval(context: CatalogContext, oid: int) -> int:
 
 
 def _lastval(context: CatalogContext) -> int:
-    value = _state(context).last
+    state = _state(context)
+    value = None if state.last is None else state.current[state.last]
     if value is None:
         raise sql_error("55000", "lastval is not yet defined in this session")
     return value

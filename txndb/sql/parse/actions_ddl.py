@@ -614,7 +614,7 @@ class DdlActions(QueryActions):
         return {"owner": tuple(parts), "pos": pos}
 
     def sequence_restart(self, pos: int, value: int | None) -> dict[str, Any]:
-        return {"restart": 0 if value is None else value, "pos": pos}
+        return {"restart": "START" if value is None else value, "pos": pos}
 
     def materialized_view(self, pos: int, _view: Token) -> str:
         return "MATERIALIZED VIEW"

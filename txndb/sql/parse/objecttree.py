@@ -85,7 +85,7 @@ class Refresh(Statement, frozen=True, eq=False):
 
 
 class SequenceOptions(Node, frozen=True, eq=False):
-    """None: not said. `owner` ("none",) is OWNED BY NONE; `restart` 0: RESTART without a number."""
+    """None: not said. `owner` ("none",) is OWNED BY NONE; `restart` "START": RESTART without a number."""
 
     type: TypeName | None = None
     increment: int | None = None
@@ -97,7 +97,7 @@ class SequenceOptions(Node, frozen=True, eq=False):
     cache: int | None = None
     cycle: bool | None = None
     owner: tuple[str, ...] | None = None
-    restart: int | None = None
+    restart: int | Lit["START"] | None = None
     name: Name | None = None
     """SEQUENCE NAME, of an identity column."""
 

@@ -203,6 +203,8 @@ _LIST: Final = (
     Parameter("max_identifier_length", "63", fixed=True),
     Parameter("max_index_keys", "32", fixed=True),
     Parameter("pg_trgm.similarity_threshold", "0.3", _number),
+    Parameter("max_prepared_transactions", "0", fixed=True),
+    Parameter("password_encryption", "scram-sha-256"),
     Parameter("row_security", "on", _bool),
     Parameter("search_path", '"$user", public'),
     Parameter("server_encoding", "UTF8", reported=True, fixed=True),

@@ -161,7 +161,7 @@ def _index_definition(context: CatalogContext, oid: int) -> str | None:
     found = _find_index(context, oid)
     if found is None:
         return None
-    return index_definition(*found, relations_by_oid(context)[oid][0])
+    return index_definition(*found, relations_by_oid(context)[oid][0], "public" in _path(context))
 
 
 def _index_part(context: CatalogContext, oid: int, column: int, pretty: bool) -> str | None:

@@ -346,11 +346,14 @@ def pg_index(view: View) -> Iterator[Row]:
             }
 
 
-def index_definition(table: TableDesc, index: IndexDesc, schema: str) -> str:
+def index_definition(table: TableDesc, index: IndexDesc, schema: str, sees_public: bool = True) -> str:
     """CREATE INDEX as pg_get_indexdef spells it."""
     unique = "UNIQUE " if index.unique or index.deferral else ""
     keys = ", ".join(
-        index_column(table, index, at) + _class(index, at) + (" DESC" if down else "") + _nulls(index, at)
+        index_column(table, index, at)
+        + _class(index, at, sees_public)
+        + (" DESC" if down else "")
+        + _nulls(index, at)
         for at, down in enumerate(index.descending)
     )
     distinct = "" if index.nulls_distinct else " NULLS NOT DISTINCT"
@@ -367,9 +370,13 @@ def index_definition(table: TableDesc, index: IndexDesc, schema: str) -> str:
     )
 
 
-def _class(index: IndexDesc, at: int) -> str:
-    """A column's operator class, if it is not its type's default."""
-    return f" {index.classes[at]}" if index.classes and not INVERTED_CLASSES[index.classes[at]][2] else ""
+def _class(index: IndexDesc, at: int, sees_public: bool) -> str:
+    """A column's operator class, if it is not its type's default; that of an extension is in public."""
+    if not index.classes or INVERTED_CLASSES[index.classes[at]][2]:
+        return ""
+    return (" public." if index.classes[at] == "gin_trgm_ops" and not sees_public else " ") + index.classes[
+        at
+    ]
 
 
 def _nulls(index: IndexDesc, at: int) -> str:

@@ -148,6 +148,7 @@ def _check_views(c: DdlContext, before: Catalog, node: ast.Statement, cascade: b
 async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     """Run one DDL statement."""
     before = context.catalog
+    node = schemas.for_its_kind(context, node)
     if isinstance(node, _KEEP_EXPRESSIONS):
         node = with_schemas(context, node)
     tag = await _HANDLERS[type(node)](context, node)

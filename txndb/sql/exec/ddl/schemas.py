@@ -83,6 +83,18 @@ def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = F
     return found
 
 
+def for_its_kind(c: DdlContext, node: ast.Statement) -> ast.Statement:
+    """ALTER TABLE … RENAME TO renames sequences and views as well, and tools rely on that."""
+    if not isinstance(node, ast.AlterTable) or not isinstance(node.actions[0], ast.RenameTable):
+        return node
+    found = c.catalog.relation(
+        c.info.database_id, node.table.name, schema_id_of(c.catalog, c.info, node.table)
+    )
+    if not isinstance(found, SequenceDesc | ViewDesc):
+        return node
+    return ast.Rename("TABLE", node.table, node.actions[0].new, pos=node.pos)
+
+
 async def rename(c: DdlContext, node: ast.Rename) -> str:
     """ALTER … RENAME TO, SET SCHEMA."""
     tag = f"ALTER {node.kind}"
@@ -92,7 +104,9 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
     if node.kind in ("TYPE", "DOMAIN"):
         await _rename_type(c, node)
         return tag
-    found = find_object(c, node.kind, node.name, if_exists=node.if_exists)
+    found = c.catalog.relation(c.info.database_id, node.name.name, schema_id_of(c.catalog, c.info, node.name))
+    if found is None or node.kind != "TABLE":
+        found = find_object(c, node.kind, node.name, if_exists=node.if_exists)
     if found is None:
         return tag
     name, schema_id = (found.name, found.schema_id) if node.schema else (node.new, found.schema_id)

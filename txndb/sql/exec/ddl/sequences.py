@@ -14,6 +14,7 @@ from txndb.sql.exec.ddl.temporary import schema_for
 from txndb.sql.exec.sequences import Counter
 from txndb.sql.parse import ast
 from txndb.sql.plan.coerce import resolve_type_name
+from txndb.sql.types.core import format_type
 
 _LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
 
@@ -69,7 +70,7 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
                 "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART", position=options.pos
             )
     if options.restart is not None:
-        await _restart(c, found, changed, options.restart)
+        await _restart(c, found, changed, changed.start if options.restart == "START" else options.restart)
         return
     c.apply([changed])
 
@@ -91,7 +92,6 @@ def _tell_owner(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | No
 
 async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, value: int) -> None:
     fresh = await allocate_ids(c.kv, 1)
-    value = value or changed.start
     if not changed.lowest <= value <= changed.max_value:
         what, limit = ("less", changed.lowest) if value < changed.lowest else ("greater", changed.max_value)
         bound = "MINVALUE" if what == "less" else "MAXVALUE"
@@ -130,10 +130,14 @@ def with_options(
         raise sql_error("22023", "INCREMENT must not be zero")
     widest = _LIMITS[type_oid]
     highest, lowest = sequence.max_value, sequence.min_value
-    if new or options.no_max_value or type_oid != sequence.type_oid:
+    if new or options.no_max_value:
         highest = widest if increment > 0 else -1
-    if options.no_min_value or type_oid != sequence.type_oid:
+    elif highest == _LIMITS[sequence.type_oid]:  # the limits of a type follow it, others stay
+        highest = widest
+    if options.no_min_value:
         lowest = None
+    elif lowest == -_LIMITS[sequence.type_oid] - 1:
+        lowest = -widest - 1
     highest = highest if options.max_value is None else options.max_value
     lowest = lowest if options.min_value is None else options.min_value
     if lowest is None and increment < 0 and widest != _LIMITS[20]:
@@ -156,6 +160,10 @@ def with_options(
 
 
 def _check(made: SequenceDesc, options: ast.SequenceOptions) -> None:
+    for word, limit in (("MAXVALUE", made.max_value), ("MINVALUE", made.lowest)):
+        if not -_LIMITS[made.type_oid] - 1 <= limit <= _LIMITS[made.type_oid]:
+            message = f"{word} ({limit}) is out of range for sequence data type {format_type(made.type_oid)}"
+            raise sql_error("22023", message)
     if made.lowest >= made.max_value:
         message = f"MINVALUE ({made.lowest}) must be less than MAXVALUE ({made.max_value})"
         raise sql_error("22023", message)
