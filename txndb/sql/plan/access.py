@@ -22,12 +22,14 @@ from txndb.sql.plan.expr import (
     InList,
     IsTest,
     Param,
+    Quantified,
     columns_of,
     is_volatile,
 )
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import Bounds, IndexScan, Search
 from txndb.sql.types import terms
+from txndb.sql.types.core import type_by_oid
 
 TABLE_ROWS = 10_000.0
 EQUAL_SELECTIVITY = 0.005
@@ -36,6 +38,7 @@ FILTER_SELECTIVITY = 0.3
 LOOKUP_COST = 3.0
 SORT_COST = 2.0
 LIMIT_ROWS = 10.0
+ARRAY_ITEMS = 10
 
 _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
@@ -88,6 +91,12 @@ def _constraints(scan: Scan) -> dict[int, list[_Constraint]]:
                     entry = _Constraint("in", condition.items[0], condition, condition.items)
                     found.setdefault(column.id, []).append(entry)
             continue
+        if isinstance(condition, Quantified) and condition.name == "=" and not condition.all:
+            column, array = _as_column(condition.left, held), condition.array
+            free = not (columns_of(array).keys() & own or is_volatile(array))
+            if isinstance(column, Col) and column.id in own and free:
+                if comparable_as_stored(column, Const(type_by_oid(array.type.element), None)):
+                    found.setdefault(column.id, []).append(_Constraint("any", array, condition, (array,)))
         for column, op, value in _sides(condition, held):
             if column.id in own and not (columns_of(value).keys() & own) and not is_volatile(value):
                 if comparable_as_stored(column, value):
@@ -239,7 +248,7 @@ def _path(
     equal: list[Bound] = []
     used: list[Bound] = []
     in_list: tuple[Bound, ...] | None = None
-    depth = 0
+    depth, spread, count = 0, False, 1
     for position in index.columns:
         column = ids[position]
         options = constraints.get(column.id, [])
@@ -249,19 +258,20 @@ def _path(
             used.append(match.source)
             depth += 1
             continue
-        several = next((o for o in options if o.op == "in"), None)
+        several = next((o for o in options if o.op in ("in", "any")), None)
         if several is not None:
-            in_list = several.items
+            in_list, spread = several.items, several.op == "any"
+            count = ARRAY_ITEMS if spread else len(in_list)
             used.append(several.source)
             depth += 1
         break
-    bounds = Bounds(tuple(equal), in_list)
+    bounds = Bounds(tuple(equal), in_list, spread=spread)
     rows = TABLE_ROWS
     point = index.unique and depth == len(index.columns)
     if point:
-        rows = float(len(in_list)) if in_list is not None else 1.0
+        rows = float(count)
     else:
-        rows = max(1.0, rows * EQUAL_SELECTIVITY**depth * (len(in_list) if in_list is not None else 1))
+        rows = max(1.0, rows * EQUAL_SELECTIVITY**depth * count)
         bounds, share, sources = _range(bounds, index, ids, constraints, depth)
         rows *= share
         used += sources
@@ -299,6 +309,7 @@ def _range(
         low is None or low.op == ">=",
         high.value if high else None,
         high is None or high.op == "<=",
+        bounds.spread,
     )
     return made, share, [o.source for o in (low, high) if o is not None]
 

@@ -251,7 +251,7 @@ def _scan(node: ph.IndexScan) -> tuple[str, list[str]]:
     conditions = [f"{n} = {expr_text(e)}" for n, e in zip(names, bounds.equal, strict=False)]
     depth = len(bounds.equal)
     if bounds.in_list is not None:
-        conditions.append(f"{names[depth]} IN ({_list(bounds.in_list)})")
+        conditions.append(f"{names[depth]} {'= ANY' if bounds.spread else 'IN'} ({_list(bounds.in_list)})")
         depth += 1
     if bounds.low is not None:
         conditions.append(f"{names[depth]} {'>=' if bounds.low_inclusive else '>'} {expr_text(bounds.low)}")

@@ -44,6 +44,8 @@ class Bounds(msgspec.Struct, frozen=True):
     low_inclusive: bool = True
     high: Bound | None = None
     high_inclusive: bool = True
+    spread: bool = False
+    """Whether `in_list` is one array, whose elements are meant."""
 
     @property
     def prefix_count(self) -> int:

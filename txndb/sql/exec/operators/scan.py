@@ -23,6 +23,7 @@ from txndb.sql.exec.operators.base import Operator, Rows, check_bound
 from txndb.sql.exec.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Bound, Const, Param
 from txndb.sql.plan.physical import Bounds
+from txndb.sql.types.ordering import elements
 from txndb.txn.api import Lock
 
 Span = tuple[bytes, bytes]
@@ -57,6 +58,8 @@ class BoundsCode:
         self.index = index
         self.values = values
         self.list_values = list_values
+        if bounds.spread and list_values is not None:
+            self.list_values = lambda row, p, ctx: tuple(elements(list_values(row, p, ctx)[0] or []))
         self.range = range_values
         self.inclusive = (bounds.low_inclusive, bounds.high_inclusive)
         self.count = bounds.prefix_count
