@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
@@ -20,6 +21,7 @@ from txndb.sql.parse.routinetree import (
     AlterView,
     Body,
     CallProcedure,
+    CommentConstraint,
     CreateComposite,
     CreateRoutine,
     CreateTrigger,
@@ -33,7 +35,7 @@ from txndb.sql.parse.routinetree import (
     Signature,
     TypeOfColumn,
 )
-from txndb.sql.parse.tokens import Token
+from txndb.sql.parse.tokens import Token, split_statements
 
 _MODES: Final = {"IN": "i", "OUT": "o", "INOUT": "b", "VARIADIC": "v"}
 _STATES: Final = {"ENABLE": "O", "DISABLE": "D", "ALWAYS": "A", "REPLICA": "R"}
@@ -155,7 +157,10 @@ class RoutineActions(DdlActions):
         return Body("SELECT" + self.sql[pos - 1 + len("RETURN") : self.lookahead.start], "RETURN", pos=pos)
 
     def atomic_body(self, pos: int, text: Token) -> Body:
-        return Body(text.value, "ATOMIC", pos=text.start + 1)
+        body = text.value
+        for start, _ in split_statements(body):  # RETURN is SELECT here, and as long
+            body = body[:start] + re.sub(r"(?i)\Areturn\b", "SELECT", body[start:])
+        return Body(body, "ATOMIC", pos=text.start + 1)
 
     def routine_valued(self, pos: int, word: Token, value: str | None) -> RoutineOption:
         return RoutineOption(word.value, value or "", pos=pos)
@@ -396,6 +401,11 @@ class RoutineActions(DdlActions):
 
     def own_domain(self, pos: int, name: ast.Name, role: str) -> ast.Owner:
         return self.own_object(pos, "DOMAIN", None, name, role)
+
+    def comment_domain_constraint(
+        self, pos: int, constraint: Token, name: ast.Name, text: str | None
+    ) -> AlterDomain:
+        return AlterDomain(name, CommentConstraint(constraint.value, text or ""), pos=pos)
 
     def comment_domain(self, pos: int, name: ast.Name, text: str | None) -> ast.Comment:
         return self.comment(pos, "TYPE", name, text)

@@ -128,6 +128,11 @@ class AlterComposite(ast.Statement, frozen=True, eq=False):
     actions: tuple[ast.AlterAction, ...]
 
 
+class CommentConstraint(ast.AlterAction, frozen=True, eq=False):
+    name: str
+    text: str
+
+
 class AlterDomain(ast.Statement, frozen=True, eq=False):
     name: ast.Name
     action: ast.AlterAction

@@ -30,7 +30,7 @@ from txndb.sql.plan.bind_query import QueryBinder, expand_star, output_name
 from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.deparse import deparse, quote_literal
 from txndb.sql.plan.domains import constrained
-from txndb.sql.plan.expr import Bound, Call, Col, Const, MakeArray, columns_of
+from txndb.sql.plan.expr import Bound, Call, Col, Const, MakeArray, columns_of, transform
 from txndb.sql.plan.fields import all_fields
 from txndb.sql.plan.functions import served
 from txndb.sql.plan.inline import all_inlined, inlined
@@ -225,6 +225,8 @@ class DmlBinder:
 
     def _insert_values(self, body: ast.Values, cols: tuple[Col, ...], node: ast.Insert) -> Logical:
         exprs = self.queries.exprs(Scope(), "VALUES")
+        if any(isinstance(value, ast.FieldSelect) and value.field == "*" for value in body.rows[0]):
+            body = replace(body, rows=tuple(tuple(self._written_out(row)) for row in body.rows))
         targets = self.insert_columns(node, len(body.rows[0]))
         rows: list[tuple[Bound, ...]] = []
         for row in body.rows:
@@ -235,6 +237,15 @@ class DmlBinder:
                 return Project(cols, exprs.take_applies(ValuesRows((), ((),))), stored)
             rows.append(all_inlined(self.st, exprs.applies, stored))
         return ValuesRows(cols, tuple(rows))
+
+    def _written_out(self, row: Sequence[ast.Expr]) -> Iterator[ast.Expr]:
+        """`(value).*` as its fields."""
+        for value in row:
+            if isinstance(value, ast.FieldSelect) and value.field == "*":
+                fields = all_fields(self.st, self.queries.exprs(Scope(), "VALUES").bind(value.base))
+                yield from (replace(value, field=name) for name, _ in fields)
+            else:
+                yield value
 
     def values_row(
         self, node: ast.Insert, targets: list[ColumnDesc], row: Sequence[ast.Expr], exprs: ExprBinder
@@ -272,6 +283,8 @@ class DmlBinder:
 
     def _default(self, column: ColumnDesc) -> Bound:
         of_view = self.target.defaults.get(column.position)
+        if of_view is not None:
+            _takes_value(column, None)
         return default_of(self.st, column if of_view is None else replace(column, default=of_view))
 
     def _check_width(self, places: list[int], targets: list[ColumnDesc], node: ast.Insert) -> None:
@@ -551,6 +564,13 @@ class DmlBinder:
         )
         bound = [
             (c.position, assign(self.st, exprs.bind(parse_expression(c.generated or "")), c)) for c in found
+        ]
+        # All are computed at once: an index's expression takes what a generated column will hold, not what it held.
+        positions = {col.id: c.position for c, col in zip(table.columns, columns, strict=True)}
+        made = dict(bound)
+        bound = [
+            (p, transform(expr, lambda e: made.get(positions[e.id]) if isinstance(e, Col) else None))
+            for p, expr in bound
         ]
         # While an index is being built, a row may lack its values yet, and move to where the building has been.
         if assigned is None or not all(index.valid for index in table.indexes):

@@ -13,14 +13,12 @@ from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder
-from txndb.sql.plan.calls import routine_in_from
-from txndb.sql.plan.expr import Bound, Call, Col, Const, SetCall
-from txndb.sql.plan.fields import spread_rows
+from txndb.sql.plan.expr import Bound, Call, Col, Const
+from txndb.sql.plan.fromfunctions import bind_functions
 from txndb.sql.plan.joins import bind_join, joined, looks_back
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.logical import (
     Filter,
-    FunctionScan,
     Limit,
     Logical,
     Project,
@@ -34,7 +32,6 @@ from txndb.sql.plan.logical import (
 from txndb.sql.plan.recursion import bind_recursive, names_itself, reference
 from txndb.sql.plan.sampling import sampled
 from txndb.sql.plan.scope import Change, Common, Scope, ScopeColumn, Statement
-from txndb.sql.plan.sets import beside
 from txndb.sql.plan.views import bind_view
 from txndb.sql.types.core import BOOL, INT8, SqlType, type_by_oid
 
@@ -308,61 +305,8 @@ def _changed_rows(binder: QueryBinder, common: Common, position: int) -> tuple[L
     return WorkingRows(columns, change.number), [column.name for column in change.plan.output]
 
 
-def _must_all_return_sets(st: Statement, item: ast.FunctionRef) -> None:
-    for call in (item.call, *item.beside):
-        if not isinstance(call, ast.FunctionCall) or not fns.is_set_returning(
-            st, call.name[-1], len(call.args)
-        ):
-            message = "ROWS FROM with several functions takes built-in ones that return sets only"
-            raise FeatureNotSupportedError(message, position=call.pos)
-
-
 def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral: Scope | None) -> Logical:
-    st = binder.st
-    call = item.call
-    name = call.name if isinstance(call, ast.SqlValueFunction) else call.name[-1]
-    alias = item.alias.name if item.alias else name
-    exprs = binder.exprs(lateral or scope.beside(), "functions in FROM")
-    if item.beside:
-        _must_all_return_sets(st, item)
-    own, output = routine_in_from(exprs, item) or (None, "")
-    if isinstance(call, ast.SqlValueFunction) or not (
-        isinstance(own, SetCall) if own else fns.is_set_returning(st, name, len(call.args))
-    ):
-        value = own or exprs.bind_known(call)
-        made = [value, Const(INT8, 1)][: 1 + item.ordinality]
-        titles = [name, "ordinality"]
-        cols = [st.new_col(e.type, n) for e, n in zip(made, titles, strict=False)]
-        plan: Logical = Project(tuple(cols), exprs.take_applies(ValuesRows((), ((),))), tuple(made))
-        names = [alias]
-    else:
-        calls = [one for each in (call, *item.beside) for one in fns.lockstep_calls(each, ())]
-        if isinstance(own, SetCall):
-            bound = [(own.maker, own.args, list(own.results))]
-        elif item.definitions:
-            bound = [fns.defined_rows(st, calls[0], [exprs.bind(a) for a in calls[0].args], item.definitions)]
-        else:
-            bound = [fns.bind_set(st, c, [exprs.bind(a) for a in c.args], item.pos) for c in calls]
-        results = [result for *_, given in bound for result in given]
-        cols = [st.new_col(t, n) for t, n in results]
-        if item.ordinality:
-            cols.append(st.new_col(INT8, "ordinality", nullable=False))
-        plain = len(results) == 1 and results[0][1] == name  # others have a name for what they return
-        names = [alias if plain else n for _, n in results]
-        args = tuple(a for _, given, _ in bound for a in given)
-        lockstep = (
-            tuple((maker, len(given), len(made)) for maker, given, made in bound) if len(bound) > 1 else ()
-        )
-        scan = FunctionScan(tuple(cols), bound[0][0], args, item.ordinality, lockstep)
-        plan = scan
-        if exprs.applies:  # subqueries among the arguments run before
-            plan = Project(
-                scan.columns, beside(st, exprs.take_applies(ValuesRows((), ((),))), scan), scan.columns
-            )
-    if item.ordinality:
-        names.append("ordinality")
-    if own or not item.definitions:
-        plan, names = spread_rows(st, plan, [output or names[0], *names[1:]])
+    plan, names, alias = bind_functions(binder.exprs(lateral or scope.beside(), "functions in FROM"), item)
     _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
     if len(names) - item.ordinality == 1 and not any(c.name == alias for c in scope.columns):
         # the row of a function that returns single values is the value

@@ -57,7 +57,7 @@ from txndb.sql.plan.logical import (
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.sets import add_sets, contains_set
 from txndb.sql.plan.subqueries import Beforehand, columns_read
-from txndb.sql.plan.views import star_text
+from txndb.sql.plan.views import fields_text, star_text
 from txndb.sql.plan.windows import add_windows, named_windows
 from txndb.sql.types.core import INT8, RECORD, TEXT, UNKNOWN, SqlType
 
@@ -463,7 +463,9 @@ class SelectBinder:
                 targets += self._star(target.expr)
                 continue
             if isinstance(target.expr, ast.FieldSelect) and target.expr.field == "*":
-                targets += self._fields(target.expr)
+                targets += (fields := self._fields(target.expr))
+                if self.st.stars is not None and fields:
+                    self.st.stars[target.pos] = fields_text(field.name for field in fields)
                 continue
             bound = self.exprs.bind(target.expr) if self.keep_unknown else self.exprs.bind_known(target.expr)
             targets.append(_Target(target.alias or output_name(target.expr), bound, target.expr))

@@ -8,12 +8,12 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
-from txndb.sql.plan.coerce import coerce, resolve_type_name, type_display
+from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.domains import find_domain
 from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, SetCall, walk
 from txndb.sql.plan.functions import CATALOG_ROWS
@@ -23,7 +23,7 @@ from txndb.sql.plan.scope import Statement
 from txndb.sql.types.casts import can_coerce, find_cast
 from txndb.sql.types.core import RECORD, SqlType, row_type, type_by_oid
 from txndb.sql.types.functions.jsonread import populated, populated_rows
-from txndb.sql.types.functions.scalar import missing
+from txndb.sql.types.functions.scalar import function_exists, missing
 from txndb.sql.types.nested.records import class_of
 
 
@@ -71,6 +71,7 @@ def bind_routine(
     if node.name[-1] in _POPULATING and len(node.args) == 2:
         return _populate(binder, node, defined)
     elsewhere = len(node.name) > 1 and node.name[-2] not in _SYSTEM and st.has_schema(node.name[-2])
+    elsewhere = elsewhere and not function_exists(node.name[-1])
     if not (visible_functions(st, node.name, node.pos) or procedure or elsewhere):
         return None
     subqueries = len(binder.applies)
@@ -184,34 +185,6 @@ def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | Non
     args = (base, coerce(binder.st, text, type_by_oid(_POPULATING[name]), "i"))
     call = Call(result, name, args, fn, None, False, "s", "session")
     return _as_set(call, node) if several else call
-
-
-def routine_in_from(binder: CallBinder, item: ast.FunctionRef) -> tuple[Bound, str] | None:
-    """Such a call as a FROM item, and the name of its only output, if it has one."""
-    st, call = binder.st, item.call
-    if not isinstance(call, ast.FunctionCall) or item.beside:
-        return None
-    defined = (
-        row_type((resolve_type_name(st, d.type), d.name) for d in item.definitions)
-        if item.definitions
-        else None
-    )
-    try:
-        value = bind_routine(binder, call, defined)
-    except TxndbError as error:
-        error.position = error.position or call.pos
-        raise
-    if value is None:
-        return None
-    if value.type == RECORD:
-        message = 'a column definition list is required for functions returning "record"'
-        raise sql_error("42601", message, position=call.pos)
-    if defined is not None and value.type is not defined:
-        message = 'a column definition list is only allowed for functions returning "record"'
-        raise sql_error("42601", message, position=item.definitions[0].pos)
-    routine = getattr(value.args[0] if isinstance(value, SetCall) else value, "fn", None)
-    function = st.catalog.by_id(routine.function_id) if isinstance(routine, RoutineCall) else None
-    return value, function.outputs[0].name if isinstance(function, FunctionDesc) and function.outputs else ""
 
 
 def calls_volatile(exprs: Iterable[Bound]) -> bool:

@@ -21,9 +21,10 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.functions import SET_RETURNING, set_returning
 from txndb.sql.plan.scope import Statement
-from txndb.sql.types.core import SqlType, type_by_oid
+from txndb.sql.types.core import ANY, SqlType, type_by_oid
 from txndb.sql.types.functions import resolve
 from txndb.sql.types.functions.scalar import not_unique
+from txndb.sql.types.functions.table import FUNCTIONS
 
 _FAMILIES: Final = ((2277, 2283, 2776, 3500), (5077, 5078))
 """The polymorphic types that stand for one type together: anyelement's, and anycompatible's."""
@@ -94,6 +95,9 @@ def _built_in(st: Statement, call: ast.FunctionCall, actual: list[SqlType]) -> t
     found = st.virtual.find_function(name, len(actual))
     if found is not None:
         return found.arg_oids
+    for row in FUNCTIONS.get(name, ()):
+        if row.variadic == ANY.oid and len(row.args) <= len(actual):  # it takes all, and matches none exactly
+            return row.args + (ANY.oid,) * (len(actual) - len(row.args))
     with suppress(TxndbError):
         if name in SET_RETURNING:
             return tuple(

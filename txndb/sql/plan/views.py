@@ -7,9 +7,10 @@ made. So it gives the same columns whatever is added to its tables, and whoever 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
+from itertools import pairwise
 from typing import Final, Protocol
 
 import msgspec
@@ -18,10 +19,13 @@ from txndb.errors import TxndbError
 from txndb.sql.catalog.descriptors import ViewDesc
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.parse import ast, parse_one
+from txndb.sql.parse.tokens import tokenize
 from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.scope import Scope, ScopeColumn, Statement
 
 _QUOTED: Final = re.compile(r"'(?>[^']|'')*+'")
+
+_TABLE: Final = re.compile(r"table(?![\w$])", re.IGNORECASE)
 _STAR: Final = re.compile(r'(?:"(?:[^"]|"")*"|[^*"])*\*')
 
 
@@ -78,7 +82,25 @@ def without_stars(text: str, start: int, stars: dict[int, str]) -> str:
     at offset `start`."""
     for position, columns in sorted(stars.items(), reverse=True):
         at = position - 1 - start
-        found = (_QUOTED if columns.startswith("'") else _STAR).match(text, at)
-        if found is not None:
+        if columns.startswith("."):
+            text = text[:at] + _with_fields(text[at:], columns.split("\0"))
+        elif (found := _TABLE.match(text, at)) is not None:
+            text = f"{text[:at]}SELECT {columns} FROM{text[found.end() :]}"
+        elif (found := (_QUOTED if columns.startswith("'") else _STAR).match(text, at)) is not None:
             text = text[:at] + columns + text[found.end() :]
     return text.strip()
+
+
+def fields_text(names: Iterable[str]) -> str:
+    """What the star of `(row).*` stands for, as `without_stars` takes it."""
+    return "\0".join(f".{quote_identifier(name)}" for name in names)
+
+
+def _with_fields(text: str, fields: list[str]) -> str:
+    """A text that begins with `(row).*`, with the row once for each field."""
+    depth = 0
+    for token, following in pairwise(tokenize(text)):
+        depth += (token.kind == "LPAR") - (token.kind == "RPAR")
+        if not depth and (token.kind, following.kind) == ("DOT", "STAR"):
+            return ", ".join(text[: token.start] + field for field in fields) + text[following.end :]
+    return text

@@ -41,6 +41,7 @@ class QueryRunner:
 
     async def read(self, source: Source, params: Sequence[object]) -> Result:
         """An autocommit query at a snapshot."""
+        told = len(self._context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self._transactions.new_block(read_only=True)
             block.must_be_newest = attempt > 0
@@ -55,6 +56,7 @@ class QueryRunner:
                 found = await block.true_error(error)
                 if attempt == ATTEMPTS_MAX - 1 or not isinstance(found, RetryError):
                     raise found from None
+                del self._context.notices[told:]
                 if self._context.locks.answers:
                     await self._context.locks.take_back()
             finally:

@@ -7,6 +7,7 @@ from typing import Final
 
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.pgcatalog.dependencies import PG_PROC, PG_TYPE
+from txndb.sql.catalog.pgcatalog.domains import domain_checks
 from txndb.sql.catalog.pgcatalog.objects import PG_CLASS, PG_CONSTRAINT, check_oid
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.catalog.snapshot import Catalog
@@ -45,6 +46,8 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
     for type_ in catalog.types(database_id):
         yield (PG_TYPE, type_.oid, 0), type_.comment
         yield from (((PG_CLASS, type_.id, c.position + 1), c.comment) for c in type_.columns)
+    for oid, _, check in domain_checks(catalog, database_id):
+        yield (PG_CONSTRAINT, oid, 0), check.comment
     for function in catalog.functions(database_id):
         yield (PG_PROC, function.id, 0), function.comment
     for schema in catalog.schemas(database_id):

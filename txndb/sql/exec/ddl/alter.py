@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -19,6 +19,7 @@ from txndb.sql.exec.ddl.stored import kept_default, with_renamed_column
 from txndb.sql.exec.ddl.triggers import enable_trigger, without_triggers_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import EnableTrigger
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.bind_dml import default_of
 from txndb.sql.plan.deparse import deparse
 
@@ -42,6 +43,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
             raise sql_error("42501", f'permission denied: "{node.table.name}" is a system catalog')
         raise sql_error("42P01", f'relation "{node.table}" does not exist')
     c.must_have_settled(table, "ALTER TABLE")
+    _must_use_old_values(node.actions)
     for action in sorted(node.actions, key=_turn):
         handler = _ACTIONS.get(type(action))
         if handler is None:
@@ -55,6 +57,18 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
             c.apply([changed])
             table = changed
     return f"ALTER {node.kind}"
+
+
+def _must_use_old_values(actions: Sequence[ast.AlterAction]) -> None:
+    """USING means the row as it was before the statement, and the actions are done one after the other."""
+    changed = {action.name for action in actions if isinstance(action, ast.DropColumn)}
+    for action in actions:
+        if isinstance(action, ast.SetType):
+            for node in nodes_in(action.using):
+                if isinstance(node, ast.ColumnRef) and node.parts[-1] in changed:
+                    message = "USING with a column that the same statement has changed is not supported"
+                    raise FeatureNotSupportedError(message, position=node.pos)
+            changed.add(action.column)
 
 
 def _turn(action: ast.AlterAction) -> int:

@@ -100,6 +100,9 @@ def keep_fields_in_step(c: DdlContext, before: Catalog) -> None:
     if any(getattr(d, "composite", False) or getattr(d, "is_column_type", False) for d in old):
         for table in c.catalog.tables(c.info.database_id):
             _refresh(c, table)
+        for domain in c.catalog.types(c.info.database_id):
+            if domain.base_oid >= ROW_TYPES:
+                _must_still_bind(c, domain)
 
 
 def _mark_used(c: DdlContext, column: ColumnDesc) -> None:
@@ -139,9 +142,13 @@ def _refresh(c: DdlContext, table: TableDesc) -> None:
             )
     table = replace(table, columns=columns)
     c.apply([table])
-    for kept in kept_texts(table):
+    _must_still_bind(c, table)
+
+
+def _must_still_bind(c: DdlContext, owner: TableDesc | TypeDesc) -> None:
+    for kept in kept_texts(owner):
         try:
             bound_mentions(c, c.catalog, kept)
         except SqlError as error:
-            message = f'cannot alter a type that the definition of "{table.name}" depends on'
+            message = f'cannot alter a type that the definition of "{owner.name}" depends on'
             raise sql_error("2BP01", message, detail=error.message) from None

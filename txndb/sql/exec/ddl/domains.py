@@ -19,7 +19,7 @@ from txndb.sql.exec.ddl.find import must_be_here
 from txndb.sql.exec.ddl.types import find_type_named
 from txndb.sql.exec.table import TableCodec, column_type
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import AlterDomain, Body
+from txndb.sql.parse.routinetree import AlterDomain, Body, CommentConstraint
 from txndb.sql.plan.bind_dml import assign, no_rows
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.bodies import located_in
@@ -95,7 +95,7 @@ async def alter_domain(c: DdlContext, node: AlterDomain) -> str:
     if checks or new.not_null > old.not_null:
         await _test_stored(c, replace(new, checks=checks))
     c.apply([new])
-    return "ALTER DOMAIN"
+    return "COMMENT" if isinstance(node.action, CommentConstraint) else "ALTER DOMAIN"
 
 
 def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDesc:
@@ -117,12 +117,17 @@ def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDe
             c.note(f'constraint "{name}" of domain "{domain.name}" does not exist, skipping')
         case ast.ValidateConstraint(name=name) if name in checks:
             checks[name] = replace(checks[name], valid=True)
+        case CommentConstraint(name=name) if name in checks:
+            checks[name] = replace(checks[name], comment=action.text)
         case ast.RenameConstraint(old=name) if name in checks:
             if action.new in checks:
                 raise _exists(domain, action.new)
             checks[name] = replace(checks[name], name=action.new)
         case (
-            ast.DropConstraint(name=name) | ast.ValidateConstraint(name=name) | ast.RenameConstraint(old=name)
+            ast.DropConstraint(name=name)
+            | ast.ValidateConstraint(name=name)
+            | ast.RenameConstraint(old=name)
+            | CommentConstraint(name=name)
         ):
             raise sql_error("42704", f'constraint "{name}" of domain "{domain.name}" does not exist')
     return replace(domain, checks=tuple(checks.values()))

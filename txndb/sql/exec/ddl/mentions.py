@@ -25,6 +25,7 @@ from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.uses import relations_of
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.stored import DOTTED_NAME
@@ -166,6 +167,9 @@ def follow_renames(c: DdlContext, before: Catalog) -> None:
                     if names.get(k.position, k.name) != k.name
                 }
     if moved or columns:
+        c.catalog.note(
+            (relations_of(c.info.database_id),)
+        )  # no text with the old name may commit meanwhile (D9)
         sought = [old.descriptors[found].name for found in (*moved, *(found for found, _ in columns))]
         for kept in texts_with(c, old, [*sought, *(name for _, name in columns)]):
             _follow(c, kept, mentions_in(c, old, kept), moved, columns)

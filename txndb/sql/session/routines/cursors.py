@@ -53,7 +53,10 @@ def cursor_of(frame: Activation, slot: int) -> Cursor:
     name = _name(frame, slot)
     if name is None:
         raise sql_error("22004", f'cursor variable "{frame.variable(slot).name}" is null')
-    return cursors.find(frame.nesting.session.queries.cursors, name)
+    found = cursors.find(frame.nesting.session.queries.cursors, name)
+    if getattr(found.stream, "ag_running", False):  # its own query has called this function
+        raise sql_error("55000", f'portal "{name}" cannot be run')
+    return found
 
 
 def row_class(cursor: Cursor) -> type[Record]:

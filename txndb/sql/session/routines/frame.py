@@ -116,7 +116,8 @@ class Activation:
         return rows, made
 
     def _must_be_volatile(self, what: str) -> None:
-        if self.program.function.volatility != "v":
+        """Nor may those that call it be otherwise: their statement counts on nothing being written under it."""
+        if self.nesting.steady:
             raise FeatureNotSupportedError(f"{what} is not allowed in a non-volatile function")
 
     def _run(self, planned: Planned, values: Sequence[Any], wanted: int) -> Answer:
@@ -128,7 +129,11 @@ class Activation:
         return Answer(*self.nesting.run(found, values, wanted), planned.made)
 
     def _utility(self, source: Source, values: Sequence[Any]) -> Answer:
-        self._must_be_volatile(source.text.split()[0].upper())
+        if (
+            not isinstance(source.node, ast.SetParameter | ast.ShowParameter)
+            or self.program.function.volatility != "v"
+        ):
+            self._must_be_volatile(source.text.split()[0].upper())
         result = self.nesting.utility(source, values)
         count = result.tag.rpartition(" ")[2]
         made = (
@@ -233,6 +238,11 @@ class Activation:
             detail = f"It has ({', '.join(map(str, types))}), not ({', '.join(map(str, wanted))})."
             raise sql_error("42804", message, detail=detail)
 
+    def must_have_width(self, count: int) -> None:
+        """42804 unless the rows that the function returns have so many fields."""
+        if len(fields_of(self.nesting.catalog(), self.program.result.type)) not in (0, count):
+            raise sql_error("42804", "function return row and query-specified return row do not match")
+
     def result(self, value: Any, type_: SqlType) -> Any:
         """A value as the function returns it."""
         return self.nesting.convert(value, type_, self.program.result)
@@ -254,5 +264,7 @@ def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Any:
     values = []
     for row in rows if function.returns_set else rows[:1]:
         frame.nesting.step()
+        if whole and made.types[0].oid == RECORD.oid and result.kind == "record" and row[0] is not None:
+            frame.must_have_width(len(row[0]))
         values.append((frame.result(row[0], made.types[0]) if whole else frame.result(made(row), RECORD),))
     return values if function.returns_set else values[0][0] if values else None

@@ -74,6 +74,8 @@ class Nesting:
         """What a function that is not volatile reads; None: the transaction as it is."""
         self.places: list[Callable[[], str]] = []
         """Where each of the functions under way is."""
+        self.steady = 0
+        """How many of those are not volatile."""
         self.cursors_named = 0
         self.looped: list[Cursor] = []
         """The cursors that loops are going through."""

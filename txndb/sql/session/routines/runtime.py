@@ -67,6 +67,7 @@ class Routines:
     ) -> T:
         """Run a statement, or a part of one, that may call functions. `relations`: see `Running`."""
         nesting, transactions = self.nesting, self._session.transactions
+        outer = nesting.block if nesting.running else None  # a cursor WITH HOLD has another
         block = nesting.block = self._context.info.running = x.work.block
         alone = transactions.current is None and block.txn is not None
         if alone:  # to its functions a statement's own transaction is one like any other
@@ -78,6 +79,8 @@ class Routines:
             return await bridged(work())
         finally:
             nesting.running.pop()
+            if outer is not None:
+                nesting.block = self._context.info.running = outer
             nesting.view = view
             if alone:
                 transactions.put_aside()
@@ -171,8 +174,9 @@ class Routines:
             interpreter = Interpreter(frame, code)
             work = partial(interpreter.run)
             nesting.places.append(interpreter.where)
-        view = nesting.view
-        if function.volatility == "v":
+        view, steady = nesting.view, function.volatility != "v"
+        nesting.steady += steady
+        if not steady:
             nesting.view = None
         try:
             return work() if len(nesting.places) % CALLS_A_STACK else on_new_stack(work)
@@ -184,6 +188,7 @@ class Routines:
             raise
         finally:
             nesting.places.pop()
+            nesting.steady -= steady
             nesting.view = view
 
     def call_procedure(self, found: Executable, params: Sequence[Any], *, may_commit: bool) -> Any:
