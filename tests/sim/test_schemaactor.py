@@ -39,12 +39,13 @@ class Setting:
 def test_changes_of_all_kinds_happen_and_leave_the_table_whole() -> None:
     setting = Setting()
     rng = Random(4)
-    for _ in range(25):
+    for _ in range(50):
         setting.world.run(setting.actor.act(rng))
     counts = setting.trace.counts
     assert counts["schema_create"] > 2
     assert counts["schema_drop"] > 2
     assert counts["schema_alter"] > 2
+    assert counts["schema_do"] > 10
     assert setting.check() == []
     assert setting.world.at(2, "SELECT count(*), sum(v) FROM t") == [(20, 21)]
 

@@ -99,7 +99,8 @@ class Books:
         return [sql.format(k=k, n=n, when=when) for sql in statements]
 
     async def set_up(self, client: SqlClient) -> None:
-        await _together(client, self._drawn(_SET_UP), "BEGIN")
+        for sql in self._drawn(_SET_UP):
+            await client.single(sql, writes=True)
 
     async def change(self, client: SqlClient) -> None:
         """A row, or a definition."""
