@@ -104,6 +104,8 @@ class ExprBinder:
         """Subqueries met so far, to be put below what uses them."""
         self.for_subqueries: dict[Col, Bound] = {}
         """Aggregates of this query that are written in them, by the column they read."""
+        self.direct: list[Bound] = []
+        """The arguments before WITHIN GROUP, which are computed for each row and must be the same in a group."""
         self.positions: dict[int, int] = {}
         """Column id -> where it was first named, for errors about grouping."""
         self.windows: Windows | None = None
@@ -329,8 +331,16 @@ class ExprBinder:
             arg = self.bind_condition(node.arg, f"IS {'NOT ' if node.negated else ''}{node.test}")
             return IsTest(BOOL, arg, node.test, node.negated)
         if isinstance(node.arg, ast.RowExpr) and node.arg.items:
-            parts = tuple(IsTest(BOOL, self.bind(i), "NULL", node.negated) for i in node.arg.items)
-            return And(BOOL, parts) if len(parts) > 1 else parts[0] if parts else Const(BOOL, True)
+            parts = tuple(IsTest(BOOL, value, "NULL", node.negated) for value in self.values_of(node.arg))
+            return (
+                And(BOOL, parts)
+                if len(parts) > 1
+                else parts[0]
+                if parts
+                else Const(BOOL, True)
+                if parts
+                else Const(BOOL, True)
+            )
         bound = self.bind(node.arg)
         fields = row_fields(bound) if isinstance(node.arg, ast.ColumnRef | ast.Star) else ()
         if fields:
@@ -615,6 +625,8 @@ class ExprBinder:
                 self._must_allow_sets(node)
             return own
         node = by_position(node)
+        if node.within:
+            self.direct += [self.bind(arg) for arg in node.args]
         if node.within and node.over is None and name in HYPOTHETICAL:
             return self.bind(as_counts(node))
         if node.within and name not in (*ORDERED_SETS, *HYPOTHETICAL):

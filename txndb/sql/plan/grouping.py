@@ -42,7 +42,8 @@ def group(
     Subqueries used inside aggregates or keys run below the aggregation, the others above it.
     """
     count = len(exprs)
-    exprs = [*exprs, *binder.for_subqueries.values()]
+    exprs = [*exprs, *binder.for_subqueries.values(), *binder.direct]
+    _refuse_missing_direct(binder, keys, sets or [])
     plan = _lower_applies(binder, plan, keys, exprs)
     if sets is None:
         varied = [
@@ -75,7 +76,7 @@ def group(
     made_of = {id(expr): transform(expr, replace) for expr in exprs}  # an output that is sorted by stays one
     rewritten = [made_of[id(expr)] for expr in exprs]
     # Subqueries read their aggregates, and the keys, which grouping sets give as other columns.
-    read = dict(zip(binder.for_subqueries, rewritten[count:], strict=True))
+    read = dict(zip(binder.for_subqueries, rewritten[count:], strict=False))
     if binder.applies:
         read |= {
             k: c for k, c in zip(keys, key_cols, strict=True) if isinstance(k, Col) and k not in made.columns
@@ -87,6 +88,15 @@ def group(
     for expr in [*rewritten, *(col for *_, outer in binder.applies for col, _ in outer)]:
         _check_grouped(expr, known, binder, plan)
     return binder.take_applies(made), rewritten[:count]
+
+
+def _refuse_missing_direct(binder: ExprBinder, keys: list[Bound], sets: list[list[int]]) -> None:
+    for key in [node for arg in binder.direct for node in walk(arg) if node in keys]:
+        if any(keys.index(key) not in held for held in sets):
+            message = "an argument before WITHIN GROUP that some grouping sets lack is not supported"
+            raise sql_error(
+                "0A000", message, position=binder.positions.get(min(columns_of(key), default=0), 0)
+            )
 
 
 def _found(exprs: list[Bound], kind: type[N]) -> list[N]:
