@@ -182,6 +182,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """0: no bound."""
     versions_us: int = GC_TTL_US
     """How long an old version can be read. Every range goes by its leader's."""
+    backup_hold_us: int = 26 * 3600 * 1_000_000
+    """How long versions are kept for the next increment of a backup: enough for one a day."""
 
 
 CEILINGS: Final = {

@@ -11,6 +11,7 @@ from typing import Protocol, TypeVar
 
 from txndb.clock import TimeSource
 from txndb.ids import NodeId
+from txndb.sql.backup.archive import Location
 from txndb.sql.exec.memory import Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
@@ -91,6 +92,9 @@ class Body(Protocol):
 
     def open_scratch(self) -> Scratch:
         """A temporary file."""
+
+    async def open_location(self, address: str) -> Location:
+        """A directory or a bucket for backups."""
 
     def event(self, message: str) -> None:
         """One line for the node's log."""

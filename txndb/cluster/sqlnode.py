@@ -14,6 +14,7 @@ from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, U
 from txndb.ids import NodeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
+from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.pgcatalog import system_schemas
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows
 from txndb.sql.exec.ddl.garbage import collect_garbage
@@ -89,6 +90,15 @@ class SqlNode:
     async def new_session(self, user: str, database: str, options: dict[str, str]) -> Session:
         """A session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
         return await open_session(self.services, user, database, options)
+
+    @property
+    def cluster_name(self) -> str:
+        """Its id."""
+        return self._node.identity.cluster_id.hex()
+
+    async def open_location(self, address: str) -> Location:
+        """Where backups are."""
+        return await self._node.body.open_location(address)
 
     async def split(self, key: bytes) -> None:
         """Make `key` the start of a range."""

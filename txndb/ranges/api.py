@@ -14,6 +14,7 @@ import msgspec
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId, Timestamp
 from txndb.limits import ANSWER_BYTES_MAX, FUTURE_US_MAX
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.storage.history import Period
 
 Span = tuple[bytes, bytes | None]
 """(start, end), or (key, None) for a point."""
@@ -89,6 +90,8 @@ class SnapshotScan(msgspec.Struct, frozen=True, array_like=True, tag=4):
     program: bytes
     beside: bytes = b""
     """The attempt that asks while it commits: its own writes are not waited for. Since cluster version 3."""
+    period: Period | None = None
+    """Given: versions are wanted, not rows. Since cluster version 3."""
 
 
 class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
@@ -278,6 +281,8 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     resume: bytes
     passed: bool = False
     """Only the rows are locked (`Scan.may_pass`)."""
+    versions: bytes = b""
+    """Of a scan with a period: a list of `Version` as msgpack. `newest` is then the next page's `first_at`."""
 
 
 class Ok(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -344,6 +349,8 @@ ANSWER_TOO_LARGE = Refused(
     "54000", f"an answer of more than {ANSWER_BYTES_MAX} bytes is not given at once", "answer too large"
 )
 """Stands for an answer that no frame holds: the request may be asked in parts. Its detail tells it from others."""
+
+TOO_OLD = Refused("72000", "snapshot too old: the versions it needs may be collected already")
 
 CLOCKS_APART = Refused(
     "57P03",

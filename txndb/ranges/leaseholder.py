@@ -60,7 +60,7 @@ from txndb.ranges.outputs import Answer, Handle, Handover, Lost, Outbox, WakeIn
 from txndb.ranges.pages import Shelf
 from txndb.ranges.state import UNBOUNDED, Effect, Prepared, RangeState, Verdict
 from txndb.ranges.waits import Parked, Waits
-from txndb.storage import mvcc
+from txndb.storage import history, mvcc
 from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
 
 __all__ = ["Handle", "Handover", "Leadership", "Leaseholder"]
@@ -714,7 +714,7 @@ class Leaseholder:
             self._waits.for_time(wait_us, handle, request)
             return False
         if at < self.state.gc_threshold:
-            return api.Refused("72000", "snapshot too old: the versions it needs may be collected already")
+            return api.TOO_OLD
         if at > self.read_ts:
             self.read_ts = at
         return True
@@ -736,6 +736,24 @@ class Leaseholder:
         found = self._gather(request.keys, at)
         return api.ANSWER_TOO_LARGE if found is None else api.Values(b"", found[0], Timestamp(0))
 
+    def _history(self, request: api.SnapshotScan, period: history.Period, end: bytes) -> api.Response:
+        """A page of versions. None is given once a deletion among them may have been collected (S1)."""
+        if period.since < self.state.gc_threshold:
+            return api.TOO_OLD
+        unchanged = not period.whole and self.state.max_applied_ts <= period.since
+        found, resume, first_at = (
+            ([], b"", request.at)
+            if unchanged
+            else history.page(
+                self.state.engine, request.start, end, request.at, period, request.limit or history.PAIRS_MAX
+            )
+        )
+        if not resume and end != request.end:
+            resume = end
+        return api.Rows(
+            b"", [], Timestamp(first_at), resume, versions=msgspec.msgpack.encode(found) if found else b""
+        )
+
     def _on_snapshot_scan(self, request: api.SnapshotScan, handle: Handle) -> api.Response | None:
         moved = self._moved_span(request.start, request.end)
         if moved is not None:
@@ -752,6 +770,8 @@ class Leaseholder:
                 self._wait_for_part(entry, max(first, request.start), handle, request)
                 return None
             free_until = min(free_until, first)
+        if request.period is not None:
+            return self._history(request, request.period, free_until)
         if free_until == request.end:
             return self._page(request, request.at)
         page = self._page(msgspec.structs.replace(request, end=free_until), request.at)

@@ -1,10 +1,7 @@
 """The real body: what `txndb.cluster.body.Body` names, on this machine.
 
-Two workers: one for the Raft log, whose syncs everybody waits for, one for the engine's, which may be long (none
-for a node in
-memory). Engine
-and disk are
-chosen by the configuration: RocksDB and files, or memory for both – a log that outlived its engine could not be
+Two workers: one for the Raft log, whose syncs everybody waits for, one for the engine's, which may be long. Engine and
+disk are RocksDB and files, or memory for both, without workers: a log that outlived its engine could not be
 opened (P7).
 """
 
@@ -23,9 +20,11 @@ from txndb.cluster.body import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
+from txndb.server.disk.locations import open_location
 from txndb.server.disk.memory import MemoryDisk
 from txndb.server.disk.scratch import FileScratch
 from txndb.server.timesource import SystemTime
+from txndb.sql.backup.archive import Location
 from txndb.sql.exec.memory import Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
@@ -120,6 +119,9 @@ class ServerBody:
             self._scratch_io = ThreadIo("txndb-scratch")
             self._workers += (self._scratch_io,)
         return FileScratch(None if self._data is None else str(self._data.path), self._scratch_io)
+
+    async def open_location(self, address: str) -> Location:
+        return await asyncio.to_thread(open_location, address)
 
     def event(self, message: str) -> None:
         self._event(message)

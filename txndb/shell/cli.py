@@ -13,6 +13,7 @@ _COMMANDS: Final[Commands] = {
     "start": SERVER["start"],
     "demo": SERVER["demo"],
     "sql": ("txndb.shell.main", "command", "SQL shell."),
+    "backup": ("txndb.shell.backup", "command", "Take, list, verify and restore backups."),
     "bench": SERVER["bench"],
     "sim": ("txndb.sim.cli", "sim", "Run the cluster in the simulator, from a seed."),
     "jepsen": (

@@ -114,12 +114,12 @@ class SimConnection:
         self._key = host.watch_stop(self._reset)
         self.broken = not host.ready
 
-    async def open(self) -> None:
+    async def open(self, database: str = "defaultdb") -> None:
         """Log in."""
         brain = self._host.brain
         if self.broken or brain is None:
             raise ConnectionLostError("not ready")
-        session = await self._remote(lambda: brain.new_session("root", "defaultdb"))
+        session = await self._remote(lambda: brain.new_session("root", database))
         self._session = session if self._manners is None else self._manners.speak(session)
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:

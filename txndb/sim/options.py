@@ -63,9 +63,9 @@ EVENT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "clock": ("clock_step",),
 }
 SCHEMA_RACE: Final = "schema_race"
-SQL_DATABASE_KINDS: Final = ("schema", "old_read", "split_prepared", "split_writing", SCHEMA_RACE)
+SQL_DATABASE_KINDS: Final = ("schema", "old_read", "split_prepared", "split_writing", SCHEMA_RACE, "backup")
 """Acts that only a whole SQL database understands: DDL on the workload's tables, reads of the past, splits where a
-transaction is at work, DDL that races DDL."""
+transaction is at work, DDL that races DDL, backups."""
 OUTCOME_TTLS_US: Final = (4_000_000, 60_000_000, 60_000_000)
 """With the short one a transaction that dawdles is older than outcomes are kept (rule M6). Shorter still, DDL that has
 to wait for leases would never be young enough to commit."""
@@ -303,6 +303,7 @@ def _draw_sql_kinds(rng: Random, workload: str, faults: list[str]) -> tuple[str,
         ("old_read", old_read and CLOCK_BEYOND not in faults),
         ("split_prepared", split_prepared),
         ("split_writing", split_writing),
+        ("backup", rng.random() < 0.4 and CLOCK_BEYOND not in faults),
     )
     return tuple(kind for kind, drawn in kinds if drawn)
 

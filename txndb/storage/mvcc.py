@@ -191,8 +191,8 @@ def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAG
                     walked = 0
                     at = raw[:-1] + _AFTER_VERSIONS if raw == decided else raw + stamp
                     break
-                if seen >= pairs_max and raw != decided and _user_key(raw) > start:
-                    reached = _user_key(raw)
+                if seen >= pairs_max and raw != decided and user_key(raw) > start:
+                    reached = user_key(raw)
                     break
                 continue
             decided = raw
@@ -203,7 +203,7 @@ def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAG
                 values.append(stored if stored[0] else stored[1:])
                 held += len(stored)
             if seen >= pairs_max or held >= SCAN_PAGE_BYTES_MAX:
-                reached = min(_user_key(raw) + b"\x00", end)
+                reached = min(user_key(raw) + b"\x00", end)
                 break
     return JoinedPage(join_rows(values), reached, TIMESTAMP_MAX - int.from_bytes(newest, "big"))
 
@@ -395,7 +395,7 @@ def gc(
                 removed += 1
                 tombstone = b""
             if removed >= rows_max or examined > examined_max:
-                return GcPage(removed, _user_key(raw))
+                return GcPage(removed, user_key(raw))
             if engine_key[-8:] < stamp:  # newer than the threshold: kept
                 walked += 1
                 if walked >= WALK_MAX:
@@ -407,7 +407,7 @@ def gc(
             tombstone = b"" if stored else engine_key
             continue
         if removed >= rows_max:  # the tombstone stays: it still hides older versions
-            return GcPage(removed, _user_key(raw))
+            return GcPage(removed, user_key(raw))
         batch.delete(engine_key)
         removed += 1
     if tombstone:
@@ -416,7 +416,8 @@ def gc(
     return GcPage(removed, None)
 
 
-def _user_key(raw: bytes) -> bytes:
+def user_key(raw: bytes) -> bytes:
+    """Of an engine key without its timestamp."""
     if len(raw) < 3 or raw[-2:] != b"\x00\x01":
         raise CorruptionError(f"an engine key without a terminator: {raw.hex()}")
     return raw[1:-2].replace(b"\x00\xff", b"\x00")

@@ -15,6 +15,7 @@ from typing import Protocol
 
 from txndb.ids import Timestamp
 from txndb.limits import NodeLimits
+from txndb.storage.history import Period
 from txndb.storage.mvcc import Digester
 
 KeyValue = tuple[bytes, bytes]
@@ -76,6 +77,10 @@ class Snapshot(ReadView, Protocol):
     @property
     def timestamp(self) -> Timestamp | None:
         """The snapshot's timestamp; None until the first read fixed it."""
+
+    def history(self, start: bytes, end: bytes, period: Period) -> AsyncIterator[bytes]:
+        """The versions of [start, end) up to the snapshot, in pages: lists of `Version` as msgpack. From cluster
+        version 3 on."""
 
 
 class Validity(Protocol):
@@ -147,7 +152,7 @@ class Txn(ReadView, Protocol):
     async def own(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in [start, end) with `ingest`; False where some members cannot do that."""
 
-    async def ingest(self, writes: Sequence[KeyValue]) -> None:
+    async def ingest(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write at once, for good, in spans that are owned and that nobody else reads yet: a rollback leaves it there,
         for whoever collects garbage."""
 

@@ -31,6 +31,7 @@ from txndb.limits import CHECKED_LOCKS_MAX, GET_KEYS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY
+from txndb.storage.history import Period
 from txndb.storage.mvcc import Digester
 from txndb.txn import passing
 from txndb.txn.api import Claim, KeyValue, Lock, Validity
@@ -112,6 +113,23 @@ class SnapshotReads(Reads):
         for _, part in await self.by_range(keys, deadline_us):
             values.update(zip(part, await self._get_from(list(part), at, deadline_us), strict=True))
         return [values[key] for key in keys]
+
+    async def history(self, start: bytes, end: bytes, period: Period) -> AsyncIterator[bytes]:
+        """The versions of [start, end) up to the snapshot, in pages."""
+        at = self._fix()
+        while start < end:
+            deadline_us = self._sender.deadline_us()
+            high = min(end, (await self._sender.route(start, deadline_us)).end)
+            request = api.SnapshotScan(at, start, high, 0, False, b"", period=period)
+            response = await self._sender.send(start, request, deadline_us)
+            if isinstance(response, api.Moved):
+                continue
+            if not isinstance(response, api.Rows):
+                raise UnavailableError(f"a leaseholder answered {type(response).__name__} to a scan")
+            start, period = response.resume or high, Period(period.since, period.whole, response.newest)
+            if response.versions:
+                yield response.versions
+            await asyncio.sleep(0)
 
     async def _get_from(self, keys: list[bytes], at: Timestamp, deadline_us: int) -> list[bytes | None]:
         while True:
@@ -524,7 +542,7 @@ class Transaction(Reads):
             self._remember(descriptor, response.token, [(start, high)])
             start = high
 
-    async def ingest(self, writes: Sequence[KeyValue]) -> None:
+    async def ingest(self, writes: Sequence[api.Write]) -> None:
         """Write at once what nobody else can see. It commits above that (T5)."""
         self._must_live()
         must_be_bounded(self._gateway)

@@ -271,3 +271,4 @@ class Member:
         self.spawn = world.spawn
         self.options = NodeOptions(outcome_ttl_us=0)
         self.limits = NodeLimits(versions_us=0)
+        self.version_in_use = 2

@@ -22,14 +22,17 @@ from txndb.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timesta
 from txndb.limits import OUTCOME_TTLS_MAX, RANGE_BYTES_SPLIT
 from txndb.ranges import keys
 from txndb.ranges.command import GcCommand, OutcomeGcCommand
+from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, Verdict
+from txndb.sql.backup.holds import Hold, read_holds
 
 PAUSE_S: Final = 0.05
 """Between two pieces."""
 PIECE_S: Final = 10.0
 """A piece that has not applied by then is not waited for: its leader leads no more, or has no quorum."""
+HOLDS_S: Final = 2.0
 ROWS_MAX: Final = 1_000
 """Removals in one piece."""
 EXAMINED_MAX: Final = 4_096
@@ -46,6 +49,7 @@ class Collector:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._running = False
+        self._holds: list[Hold] | None = None
         self._awaited: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """By range: the generation, and the threshold up to which no old version was left."""
@@ -56,6 +60,8 @@ class Collector:
             return
         self._running = True
         try:
+            if list(self._node.store.leaders()):
+                self._holds = await self._read_holds()
             for replica in list(self._node.store.leaders()):
                 for make in (self._versions, self._outcomes):
                     # By a clock that is ahead, versions would go that every snapshot needs (T1)
@@ -65,6 +71,24 @@ class Collector:
                             await self._collect(replica, command)
         finally:
             self._running = False
+
+    async def _read_holds(self) -> list[Hold] | None:
+        """None where that cannot be done now."""
+        try:
+            async with asyncio.timeout(HOLDS_S):
+                return await read_holds(self._node) if self._node.version_in_use >= 3 else []
+        except (TxndbError, TimeoutError):
+            return None
+
+    def _threshold(self, here: RangeDescriptor, now_us: int) -> Timestamp:
+        """What backups hold is kept, up to a bound; while that is not known, all up to that bound."""
+        limits = self._node.limits
+        usual, least = (
+            make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
+        )
+        if self._holds is None:
+            return min(usual, least)
+        return min([usual, *(h.at for h in self._holds if h.at >= least and h.covers(here.start, here.end))])
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:
         """A piece applied; `effect.resume` is where the next one begins."""
@@ -106,7 +130,7 @@ class Collector:
 
     def _versions(self, leaseholder: Leaseholder, now_us: int) -> GcCommand | None:
         here, ttl_us = leaseholder.state.descriptor, self._node.limits.versions_us
-        threshold = make_timestamp(max(0, now_us - ttl_us))
+        threshold = self._threshold(here, now_us)
         generation, known = self._collected.get(leaseholder.state.range_id, (0, Timestamp(0)))
         if generation == here.generation and (
             leaseholder.state.max_applied_ts < known

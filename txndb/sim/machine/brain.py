@@ -165,7 +165,7 @@ async def open_node(body: SimBody) -> Node:
         error_bound_us=shared.clock.error_bound_us,
         speaks=body.host.speaks,
         gc_every_us=1_000_000,  # often, so that collection races with everything
-        limits=NodeLimits(versions_us=3_000_000),
+        limits=NodeLimits(versions_us=3_000_000, backup_hold_us=6_000_000),
         outcome_ttl_us=shared.outcome_ttl_us,
         catalog_lease_us=shared.catalog_lease_us,
         raft=shared.raft,

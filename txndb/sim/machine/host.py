@@ -27,6 +27,7 @@ from txndb.cluster.identity import SPOKEN
 from txndb.cluster.options import RaftOptions
 from txndb.errors import TxndbError
 from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
+from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.clocks import ClockOptions, SimClock
 from txndb.sim.machine.disk import PowerLostError, SimDisk
 from txndb.sim.machine.engine import EngineStore
@@ -148,6 +149,7 @@ class Machinery(msgspec.Struct, frozen=True):
     promises: Promises | None = None
     """Who is told what leaseholders promise."""
     moments: Moments = msgspec.field(default_factory=Moments)
+    buckets: dict[str, Bucket] = msgspec.field(default_factory=dict)
 
     @property
     def loop(self) -> VirtualLoop:
@@ -196,6 +198,9 @@ class SimBody:
 
     def open_engine(self) -> Engine:
         return self.host.store.open(self.host.shared.engine_flush_bytes)
+
+    async def open_location(self, address: str) -> Bucket:
+        return self.host.shared.buckets.setdefault(address, Bucket(address))
 
     def open_scratch(self) -> Scratch:
         return MemoryScratch()

@@ -22,6 +22,7 @@ from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis.scene import Scene
+from txndb.sim.operators.backups import BackupActor
 from txndb.sim.operators.pastreader import PastReader
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
@@ -64,6 +65,7 @@ class Operator:
             "restart": self._restart,
             "schema": self._schema.act,
             "schema_race": self._race.act,
+            "backup": BackupActor(hosts, trace, problem).act,
             "old_read": self._past.act,
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
         }

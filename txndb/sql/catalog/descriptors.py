@@ -63,6 +63,8 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     fields: tuple[ColumnDesc, ...] = ()
     """Of a table's column of a composite type, or of an array of one: a copy of the type's attributes, so that the
     table's descriptor alone says how rows are stored."""
+    floor: int = 0
+    """Of the hidden key of a restored table: lower numbers, which nodes may still hold, were given out elsewhere."""
 
 
 INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gin": 2742, "brin": 3580}
@@ -195,6 +197,11 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     """Whether a column has, or had, its row type: only then does a change of it look for others."""
     populated: bool = True
     """False of a materialized view WITH NO DATA: it is not read, for it would seem to be empty."""
+
+    @property
+    def index_ids(self) -> list[tuple[int, int]]:
+        """Where its data is: its id with that of each index."""
+        return [(self.id, index.id) for index in (self.primary, *self.indexes)]
 
     def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
         """The unique index over exactly these columns, which a foreign key to them needs."""

@@ -41,6 +41,9 @@ ROWID_KEY: Final = SYSTEM + b"\x03rowid"
 _DESCRIPTOR: Final = SYSTEM + b"\x04"
 _SEQUENCE: Final = SYSTEM + b"\x05"
 _GARBAGE: Final = SYSTEM + b"\x06"
+HOLDS: Final = SYSTEM + b"\x0fholds"
+BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
+"""The span of the counter of hidden keys, the descriptors and the sequences."""
 
 BLOCK_ATTEMPTS_MAX: Final = 100
 
@@ -48,6 +51,10 @@ BLOCK_ATTEMPTS_MAX: Final = 100
 def descriptor_key(object_id: int) -> bytes:
     """The row of a descriptor."""
     return _DESCRIPTOR + object_id.to_bytes(8, "big")
+
+
+def is_descriptor_key(key: bytes) -> bool:
+    return key.startswith(_DESCRIPTOR)
 
 
 def sequence_key(sequence_id: int) -> bytes:

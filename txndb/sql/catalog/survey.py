@@ -22,6 +22,16 @@ class IndexProgress(msgspec.Struct):
     rows_done: int = 0
 
 
+class CopyProgress(msgspec.Struct):
+    """How far a backup has been written, restored or verified. A total is 0 while it is not known."""
+
+    phase: str
+    bytes_total: int = 0
+    bytes_done: int = 0
+    parts_total: int = 0
+    parts_done: int = 0
+
+
 class SessionState(msgspec.Struct, kw_only=True):
     """One session."""
 
@@ -39,6 +49,7 @@ class SessionState(msgspec.Struct, kw_only=True):
     advisory: list[AdvisoryLock]
     wants: AdvisoryLock | None
     progress: IndexProgress | None
+    copying: CopyProgress | None = None
     transaction_us: int = 0
     attempt: bytes = b""
     age: int = 0

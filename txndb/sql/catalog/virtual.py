@@ -12,7 +12,7 @@ from typing import Any, Protocol
 import msgspec
 
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.survey import IndexProgress, Survey
+from txndb.sql.catalog.survey import CopyProgress, IndexProgress, Survey
 
 
 class SessionParameters(Protocol):
@@ -59,6 +59,7 @@ class SessionInfo(msgspec.Struct):
     """What they did when it last asked."""
     progress: IndexProgress | None = None
     """Of its CREATE INDEX CONCURRENTLY."""
+    copying: CopyProgress | None = None
 
 
 class VirtualColumn(msgspec.Struct, frozen=True):

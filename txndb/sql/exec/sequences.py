@@ -160,9 +160,14 @@ class SequenceState:
             self.cache.give_back(sequence_id, number)
         self.drawn.clear()
 
-    def next_rowid(self) -> int:
-        """The next hidden row id."""
-        return self._take(ROWID_SEQUENCE)
+    def next_rowid(self, floor: int = 0) -> int:
+        """The next hidden row id; a block below `floor` is given up."""
+        number = self._take(ROWID_SEQUENCE)
+        if number < floor:
+            self.cache.forget(ROWID_SEQUENCE)
+            del self.drawn[ROWID_SEQUENCE]
+            raise NeedNumbers(ROWID_SEQUENCE)
+        return number
 
     def nextval(self, sequence: SequenceDesc) -> int:
         """nextval()."""

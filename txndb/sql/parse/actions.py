@@ -8,6 +8,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions_expr import unsupported
 from txndb.sql.parse.actions_routines import RoutineActions
+from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.parse.copyoptions import CopySetting, copy_options
 from txndb.sql.parse.tokens import Token
 
@@ -182,6 +183,35 @@ class Actions(RoutineActions):
 
     def show_ranges_index(self, pos: int, name: ast.Name) -> ast.ShowRanges:
         return ast.ShowRanges(name, "INDEX", pos=pos)
+
+    def backup(
+        self, pos: int, target: Any, latest: bool | None, location: str, options: Any
+    ) -> BackupStatement:
+        return BackupStatement(
+            "BACKUP", location, tuple(options or ()), latest=bool(latest), pos=pos, **target or {}
+        )
+
+    def restore(
+        self, pos: int, target: Any, _latest: bool | None, location: str, as_of: ast.Expr | None, options: Any
+    ) -> BackupStatement:
+        return BackupStatement(
+            "RESTORE", location, tuple(options or ()), as_of=as_of, pos=pos, **target or {}
+        )
+
+    def show_backups(self, pos: int, location: str, options: Any) -> BackupStatement:
+        return BackupStatement("SHOW", location, tuple(options or ()), pos=pos)
+
+    def backup_target(self, pos: int, kind: Token, names: list[ast.Name]) -> dict[str, Any]:
+        return {"kind": kind.kind, "names": tuple(names)}
+
+    def latest(self, pos: int) -> bool:
+        return True
+
+    def backup_text(self, pos: int, text: Token) -> str:
+        return str(text.value)
+
+    def backup_option(self, pos: int, name: Token, value: str | None) -> tuple[str, str | None]:
+        return name.value, value
 
     def show_kind(self, pos: int, word: Token) -> str:
         return word.kind

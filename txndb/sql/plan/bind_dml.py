@@ -7,6 +7,7 @@ rows begin with the stored row of the target, which is therefore always the left
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -100,18 +101,18 @@ def no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
     raise FeatureNotSupportedError("cannot use subquery in this expression", position=query.pos)
 
 
-def _next_rowid(context: Any) -> int:
+def _next_rowid(context: Any, floor: int) -> int:
     try:
-        number: int = context.session.sequences.next_rowid()
+        number: int = context.session.sequences.next_rowid(floor)
     except FeatureNotSupportedError as need:
-        number = served(context, need, context.session.sequences.next_rowid)
+        number = served(context, need, lambda: context.session.sequences.next_rowid(floor))
     return number
 
 
 def default_of(st: Statement, column: ColumnDesc) -> Bound:
     """A column's default value as an expression."""
     if is_rowid(column):
-        return Call(INT8, ROWID, (), _next_rowid, None, False, "v", "session")
+        return Call(INT8, ROWID, (), partial(_next_rowid, floor=column.floor), None, False, "v", "session")
     text = column.default
     if column.domain_id and text is None:
         domain = st.catalog.by_id(column.domain_id)

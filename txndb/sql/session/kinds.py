@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.sql.parse import ast
+from txndb.sql.parse.backuptree import BackupStatement
 
 PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Queries and data changes. All others are utility statements."""
@@ -34,6 +35,8 @@ def runs_alone(node: ast.Statement) -> str:
             return "CREATE INDEX CONCURRENTLY"
         case ast.Reindex(concurrently=True):
             return "REINDEX CONCURRENTLY"
+        case BackupStatement(verb="BACKUP" | "RESTORE"):
+            return node.verb
         case ast.Discard(target="ALL"):
             return "DISCARD ALL"
     return ""

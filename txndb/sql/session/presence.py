@@ -58,6 +58,7 @@ class Presence:
             advisory=self._context.locks.held(),
             wants=self._context.locks.wanted,
             progress=info.progress,
+            copying=info.copying,
         )
         if block is not None and (txn := block.txn) is not None:
             made.transaction_us, made.attempt, made.age = physical_us(txn.start), txn.attempt, txn.age[0]

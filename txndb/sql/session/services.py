@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, Protocol
 
 from txndb.errors import FeatureNotSupportedError
+from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.exec.executable import Executable
@@ -48,9 +49,22 @@ class Admin(Protocol):
     async def ranges(self, start: bytes, end: bytes) -> list[RangeRow]:
         """The ranges that overlap [start, end), in key order."""
 
+    @property
+    def cluster_name(self) -> str:
+        """What no other cluster is called."""
+
+    async def open_location(self, address: str) -> Location:
+        """Where backups are."""
+
 
 class NoAdmin:
     """Where there are no ranges (tests): the statements say so."""
+
+    cluster_name = ""
+
+    async def open_location(self, address: str) -> Location:
+        """Refused."""
+        raise FeatureNotSupportedError("this server has no place for backups")
 
     async def split(self, key: bytes) -> None:
         """Refused."""

@@ -105,6 +105,21 @@ def pg_stat_progress_create_index(view: View) -> Iterator[Row]:
             }
 
 
+def pg_stat_progress_basebackup(view: View) -> Iterator[Row]:
+    """Backups that are written, restored or verified."""
+    for one in view.info.survey.sessions:
+        if one.copying is not None:
+            yield {
+                "pid": one.process_id,
+                "phase": one.copying.phase,
+                "backup_total": one.copying.bytes_total or None,
+                "backup_streamed": one.copying.bytes_done,
+                "tablespaces_total": one.copying.parts_total,
+                "tablespaces_streamed": one.copying.parts_done,
+            }
+
+
 MAKERS: Final[dict[str, Maker]] = {
-    make.__name__: make for make in (pg_stat_activity, pg_locks, pg_stat_progress_create_index)
+    make.__name__: make
+    for make in (pg_stat_activity, pg_locks, pg_stat_progress_create_index, pg_stat_progress_basebackup)
 }

@@ -52,15 +52,15 @@ _KEY = itemgetter(0)
 class IndexWriter:
     """Writes entries of indexes that nobody reads yet; small amounts within the transaction."""
 
-    def __init__(self, kv: KV, txn: Txn, table: TableDesc, index_ids: tuple[int, ...]) -> None:
+    def __init__(self, kv: KV, txn: Txn, indexes: Sequence[tuple[int, int]]) -> None:
         self.kv = kv
         self.txn = txn
-        self.table = table
-        self.index_ids = index_ids
+        self._indexes = indexes
+        """The ids of each one's table and its own."""
         self.pending: list[Write] = []
         self.pending_bytes = 0
         self.bytes_max = min(CHUNK_BYTES, kv.limits.transaction_bytes // 4)
-        self._marks = [(garbage_key(table.id, i), b"\x01") for i in index_ids]
+        self._marks = [(garbage_key(*index), b"\x01") for index in indexes]
         self.side = False
         self.owned = False
         """Whether the transaction has the indexes to itself, and writes there at once."""
@@ -92,8 +92,8 @@ class IndexWriter:
             # Locked until the DDL ends: else a collector takes the new entries for garbage.
             await self.txn.lock([key for key, _ in self._marks])
             self.owned = True
-            for index_id in self.index_ids:
-                start = index_prefix(self.table.id, index_id)
+            for index in self._indexes:
+                start = index_prefix(*index)
                 self.owned = self.owned and await self.txn.own(start, prefix_end(start))
         pending, self.pending, self.pending_bytes = self.pending, [], 0
         if self.owned:
@@ -282,7 +282,7 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
         for at in range(0, len(rows), PAGE_ROWS):
             await writer.write(entries.of(rows[at : at + PAGE_ROWS]))
 
-    async with IndexWriter(c.kv, c.txn, table, (index.id,)) as writer:
+    async with IndexWriter(c.kv, c.txn, [(table.id, index.id)]) as writer:
         await each_row(c, codec, fill)
 
 
@@ -305,7 +305,7 @@ async def rewrite_table(
             _must_have_keys(new, page, entries)
             await writer.write(entries.of(page))
 
-    async with IndexWriter(c.kv, c.txn, new, tuple(i.id for i in (new.primary, *new.indexes))) as writer:
+    async with IndexWriter(c.kv, c.txn, new.index_ids) as writer:
         await each_row(c, source, fill)
 
 

@@ -23,9 +23,7 @@ class FreshTable:
         codec, self._constraints = insert.codec, insert.constraints
         indexes = (codec.primary, *codec.secondary)
         self._entries = NewEntries(codec, indexes, unique_violation)
-        self.writer = IndexWriter(
-            kv, txn, codec.table, (codec.primary.id, *(i.id for i in codec.table.indexes))
-        )
+        self.writer = IndexWriter(kv, txn, codec.table.index_ids)
 
     async def insert(self, rows: Rows, x: ExecContext) -> None:
         """More rows; the error is that of the first one that fails."""

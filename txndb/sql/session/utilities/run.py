@@ -7,6 +7,7 @@ from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, words_of
 from txndb.sql.parse import ast
+from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block
@@ -15,6 +16,7 @@ from txndb.sql.session.kinds import runs_alone
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import display_name
+from txndb.sql.session.utilities import backups
 from txndb.sql.session.utilities.calls import run_routine
 from txndb.sql.session.utilities.constraints import set_constraints
 from txndb.sql.session.utilities.control import (
@@ -88,6 +90,8 @@ class UtilityStatements:
                 return text_columns(display_name(node.name))
             case ast.Explain():
                 return explain_columns(node)
+            case BackupStatement():
+                return backups.COLUMNS
             case ast.ShowRanges():
                 return RANGES_COLUMNS
             case ast.ShowObjects():
@@ -135,6 +139,7 @@ _HANDLERS: dict[type, Handler] = {
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
     ast.Grant: grant,
+    BackupStatement: backups.run,
     CallProcedure: run_routine,
     Do: run_routine,
     ast.LockTables: lock_tables,

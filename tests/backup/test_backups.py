@@ -1,0 +1,157 @@
+"""BACKUP and RESTORE between embedded nodes and real directories."""
+
+import pytest
+from click.testing import CliRunner
+
+import txndb
+from txndb.shell.cli import main
+
+
+@pytest.fixture
+def one():
+    with txndb.connect(":memory:", autocommit=True) as conn:
+        yield conn
+
+
+other = one
+
+
+def rows(conn, sql):
+    return conn.execute(sql).fetchall()
+
+
+def code(conn, sql):
+    with pytest.raises(txndb.Error) as raised:
+        conn.execute(sql)
+    return raised.value.sqlstate
+
+
+def test_every_moment_that_is_covered(one, other, tmp_path):
+    one.execute(
+        "CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t SELECT i, i FROM generate_series(1, 9) i"
+    )
+    early = rows(one, "SELECT now()")[0][0]
+    states = {rows(one, f"BACKUP TABLE t INTO '{tmp_path}'")[0][4]: rows(one, "TABLE t")}
+    increment = f"BACKUP TABLE t INTO LATEST IN '{tmp_path}'"
+    for sql in (
+        "DELETE FROM t WHERE k < 4",
+        "CREATE INDEX ON t (v)",
+        increment,
+        "UPDATE t SET v = v + 1",
+        "ALTER TABLE t SPLIT AT VALUES (6)",
+        "ALTER TABLE t ALTER v TYPE numeric USING v * 2",
+        increment,
+        "TRUNCATE t",
+        "INSERT INTO t VALUES (1, 1)",
+    ):
+        one.execute(sql)
+        states[rows(one, "SELECT now()")[0][0]] = rows(one, "TABLE t")
+    for sql in ("DROP TABLE t", "VACUUM", increment):
+        one.execute(sql)
+    for at, state in states.items():
+        other.execute(f"RESTORE TABLE t FROM LATEST IN '{tmp_path}' AS OF SYSTEM TIME '{at}'")
+        assert rows(other, "TABLE t") == rows(other, "SELECT * FROM t WHERE v > 0 AND v < 99") == state
+        other.execute("DROP TABLE t")
+    assert code(other, f"RESTORE TABLE t FROM '{tmp_path}'") == "42P01"
+    assert code(other, f"RESTORE FROM '{tmp_path}' AS OF SYSTEM TIME '{early}'") == "22023"
+    assert code(other, increment) == "55000"
+
+
+def test_an_index_that_was_filled_before_a_backup_and_committed_after_it(other, tmp_path):
+    with txndb.connect(tmp_path / "db", autocommit=True) as one, txndb.connect(tmp_path / "db") as ddl:
+        one.execute("CREATE TABLE t AS SELECT generate_series(1, 2500) AS v")
+        ddl.execute("CREATE INDEX ON t (v)")
+        one.execute(f"BACKUP INTO '{tmp_path}/b'")
+        ddl.commit()
+        one.execute(f"BACKUP INTO LATEST IN '{tmp_path}/b'")
+    other.execute(f"RESTORE FROM '{tmp_path}/b'")
+    assert rows(other, "SELECT count(*) FROM t WHERE v > 0 AND v < 9999") == [(2500,)]
+
+
+def test_hidden_keys_that_the_new_cluster_holds_overwrite_no_restored_row(one, other, tmp_path):
+    one.execute("CREATE TABLE t AS SELECT generate_series(1, 10) AS v; CREATE TEMP TABLE mine (a int)")
+    one.execute(f"BACKUP INTO '{tmp_path}'")
+    other.execute("CREATE TABLE u AS SELECT 1; DROP TABLE u")
+    other.execute(f"RESTORE FROM '{tmp_path}'")
+    other.execute("INSERT INTO t VALUES (11), (12)")
+    assert rows(other, "SELECT sum(v), (SELECT count(*) FROM pg_class WHERE relname = 'mine') FROM t") == [
+        (78, 0)
+    ]
+
+
+def test_a_table_brings_what_it_needs_and_overwrites_nothing(one, other, tmp_path):
+    one.execute("""
+        CREATE SCHEMA s; CREATE TYPE s.mood AS ENUM ('low', 'high'); CREATE SEQUENCE tickets;
+        CREATE FUNCTION up() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.m := 'high'; RETURN NEW; END $$;
+        CREATE TABLE parent (k int PRIMARY KEY);
+        CREATE TABLE s.t (k serial PRIMARY KEY, m s.mood, n int UNIQUE DEFAULT nextval('tickets'),
+            p int REFERENCES parent);
+        INSERT INTO s.t (m) VALUES ('low');
+        CREATE TRIGGER up BEFORE INSERT ON s.t FOR EACH ROW EXECUTE FUNCTION up()""")
+    one.execute(f"BACKUP DATABASE defaultdb INTO '{tmp_path}'")
+    restore = f"RESTORE TABLE s.t FROM '{tmp_path}' WITH skip_missing_foreign_keys"
+    assert code(one, restore) == "42P07"
+    assert code(one, f"RESTORE FROM '{tmp_path}'") == "42P04"
+    assert code(other, restore.partition(" WITH")[0]) == "2BP01"
+    other.execute("CREATE SCHEMA s; CREATE TYPE s.mood AS ENUM ('high', 'low')")
+    assert code(other, restore) == "42710"
+    other.execute("DROP SCHEMA s CASCADE")
+    one.execute("DROP TABLE s.t")
+    for conn in (one, other):
+        conn.execute(restore)
+        conn.execute("INSERT INTO s.t DEFAULT VALUES")
+        assert rows(conn, "SELECT m FROM s.t WHERE m <= 'high'::s.mood ORDER BY k") == [("low",), ("high",)]
+
+
+def test_any_damaged_or_missing_file_is_found_and_nothing_restored(one, other, tmp_path):
+    one.execute("CREATE TABLE t AS SELECT 1 AS v")
+    one.execute(f"BACKUP INTO '{tmp_path}'")
+    one.execute("INSERT INTO t VALUES (2)")
+    one.execute(f"BACKUP INTO LATEST IN '{tmp_path}'")
+    verify, restore = f"SHOW BACKUPS IN '{tmp_path}' WITH check_files", f"RESTORE FROM '{tmp_path}'"
+    for path in (*tmp_path.glob("*/000001.data"), min(tmp_path.glob("*.manifest"))):
+        whole = path.read_bytes()
+        path.write_bytes(whole[:-3] + bytes([whole[-3] ^ 1]) + whole[-2:])
+        assert code(other, verify) == code(other, restore) == "58030"
+        path.unlink()
+        assert code(other, verify) == code(other, restore) == "58P01"
+        path.write_bytes(whole)
+    assert code(other, "TABLE t") == "42P01"
+    assert [row[1] for row in rows(other, verify)] == ["full", "incremental"]
+
+
+def test_what_is_refused(one, tmp_path):
+    (tmp_path / "file").touch()
+    one.execute(f"BACKUP INTO '{tmp_path}/b'")
+    for sql, expected in {
+        "BACKUP INTO 'here'": "22023",
+        "BACKUP INTO 's3://bucket/a?AWS_SECRET_ACCESS_KEY=x'": "22023",
+        f"BACKUP INTO '{tmp_path}/file'": "58030",
+        f"BACKUP INTO LATEST IN '{tmp_path}/none'": "58P01",
+        f"BACKUP TABLE nothing INTO '{tmp_path}/c'": "42P01",
+        f"BACKUP DATABASE postgres INTO '{tmp_path}/b'": "55000",
+        f"BACKUP INTO '{tmp_path}/b' WITH into_db = 'x'": "42601",
+        f"RESTORE DATABASE nothing FROM '{tmp_path}/b'": "3D000",
+        f"BEGIN; RESTORE FROM '{tmp_path}/b'": "25001",
+    }.items():
+        assert code(one, sql) == expected, sql
+    one.execute("ROLLBACK")
+
+
+def test_the_command_line(tmp_path):
+    def run(*args):
+        done = CliRunner().invoke(main, args)
+        assert done.exit_code == 0, done.output
+        return done.output
+
+    old, new, place = str(tmp_path / "old"), str(tmp_path / "new"), str(tmp_path / "it's 100%")
+    run("sql", old, "-e", 'CREATE TABLE "A b" AS SELECT 42')
+    run("backup", "create", place, "--url", old, "--table", "A b")
+    run("backup", "create", place, "--url", old, "--table", "A b", "--incremental", "--no-hold")
+    assert [line.split()[0] for line in run("backup", "verify", place).splitlines()] == [
+        "full",
+        "incremental",
+        "all",
+    ]
+    run("backup", "restore", place, "--url", new)
+    assert "42" in run("sql", new, "-e", 'TABLE "A b"')

@@ -1,0 +1,42 @@
+"""Pages of versions against a list of all writes; descriptors under other ids."""
+
+from random import Random
+
+import msgspec
+
+from txndb.sql.backup.renumber import holds_ids
+from txndb.sql.catalog import descriptors
+from txndb.storage import history, mvcc
+from txndb.storage.engine import WriteBatch
+from txndb.storage.memory import MemoryEngine
+
+
+def test_pages_of_any_size_give_each_version_once():
+    rng = Random(1)
+    for _ in range(200):
+        keys = [b"a", b"a\0", b"a\0\1", b"ab", b"b"]
+        written = [(rng.choice(keys), ts, rng.choice((None, b"", b"\0", b"v"))) for ts in range(1, 90)]
+        engine, batch = MemoryEngine(), WriteBatch()
+        for key, ts, value in written:
+            mvcc.write_all(batch, [(key, value)], ts)
+        engine.write(batch)
+        (since, at), whole = sorted(rng.choices(range(95), k=2)), rng.random() < 0.5
+        before = {version[0]: version for version in written if version[1] <= since and whole}
+        expected = [v for v in written if since < v[1] <= at] + [
+            v for v in before.values() if v[2] is not None
+        ]
+        found, start, first_at = [], b"a", at
+        while start:
+            period = history.Period(since, whole, first_at)
+            page, start, first_at = history.page(engine, start, b"c", at, period, rng.randint(1, 20))
+            found += page
+        assert found == sorted(expected, key=lambda v: (v[0], -v[1]))
+
+
+def test_every_number_in_a_descriptor_is_known_to_be_an_id_or_not():
+    """A new field that holds ids must be named so: RESTORE gives all objects new ones."""
+    others = """cache columns delete_columns floor include increment max_value min_value next_position nulls_asked
+        number owner_position position referenced start typmod where writable"""
+    structs = [s for s in vars(descriptors).values() if isinstance(s, type) and issubclass(s, msgspec.Struct)]
+    numbers = {name for s in structs for name, type_ in s.__annotations__.items() if "int" in type_}
+    assert {name for name in numbers if not holds_ids(name)} == set(others.split())

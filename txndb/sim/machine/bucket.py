@@ -1,0 +1,31 @@
+"""A place for backups that all machines reach, and that loses nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+_CALL_S: Final = 0.01
+
+
+class Bucket:
+    """A `Location`."""
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+        self._files: dict[str, bytes] = {}
+
+    async def names(self) -> list[str]:
+        return await self.aside(lambda: [name for name in self._files if "/" not in name])
+
+    async def read(self, name: str) -> bytes:
+        return await self.aside(lambda: self._files[name])
+
+    async def write(self, name: str, data: bytes) -> None:
+        await self.aside(lambda: self._files.setdefault(name, data))
+
+    async def aside(self, work: Callable[[], T]) -> T:
+        await asyncio.sleep(_CALL_S)
+        return work()

@@ -1,0 +1,1 @@
+"""BACKUP and RESTORE: versions of keys, copied to files and back (docs/backup.md)."""

@@ -1,0 +1,189 @@
+"""The files of backups, format 1.
+
+    NAME.manifest       written last: without it there is no backup
+    NAME/000000.data    pages of versions (`txndb.storage.history`), each with the index that it is of
+
+A name begins with the backup's time. A manifest is JSON behind a line with its SHA-256, and has that of each file. A
+file is a msgpack list of pages, compressed by zlib. No file is ever changed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from collections.abc import AsyncIterator, Callable, Collection
+from functools import partial
+from typing import Final, Protocol, TypeVar
+
+import msgspec
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.catalog.survey import CopyProgress
+from txndb.storage.history import Version
+
+T = TypeVar("T")
+FORMAT: Final = 1
+FILE_BYTES: Final = 8 * 1024 * 1024
+"""Before compression."""
+_MANIFEST: Final = ".manifest"
+
+Index = tuple[int, int]
+"""The ids of a table and of one of its indexes."""
+CATALOGUE: Final = (0, 0)
+"""In the place of an index: descriptors and counters."""
+
+decode_page: Final = msgspec.msgpack.Decoder(list[Version]).decode
+_decode_file: Final = msgspec.msgpack.Decoder(list[tuple[Index, bytes]]).decode
+
+
+class Location(Protocol):
+    """A directory, or a prefix in a bucket. Errors: 58P01 for a file that is not there, 53100, 58030."""
+
+    address: str
+    """The same however it was spelled."""
+
+    async def names(self) -> list[str]:
+        """The files at its top."""
+
+    async def read(self, name: str) -> bytes:
+        """A file."""
+
+    async def write(self, name: str, data: bytes) -> None:
+        """A new file: all of it or nothing, and durable."""
+
+    async def aside(self, work: Callable[[], T]) -> T:
+        """Compute beside the node's loop."""
+
+
+class DataFile(msgspec.Struct, frozen=True):
+    """One file, and the indexes that have pages in it."""
+
+    size: int
+    sha256: str
+    indexes: list[Index]
+
+
+class Target(msgspec.Struct, frozen=True):
+    """What is backed up, by ids. With `tables`, `databases` are theirs; neither: the cluster."""
+
+    text: str = "CLUSTER"
+    databases: tuple[int, ...] = ()
+    tables: tuple[int, ...] = ()
+
+
+class Manifest(msgspec.Struct, kw_only=True):
+    """One backup. With its bases it gives any state from `since` to `at`, which are equal in a full one."""
+
+    format: int = FORMAT
+    cluster_version: int
+    cluster: str
+    name: str
+    base: str
+    """The backup that it is an increment of."""
+    target: Target
+    since: int
+    at: int
+    whole: list[Index] = []
+    """Indexes whose rows at `since` it has, beside their changes."""
+    continued: list[Index] = []
+    """Indexes of which it has the changes alone."""
+    files: list[DataFile] = []
+
+    def file_name(self, number: int) -> str:
+        return f"{self.name}/{number:06d}.data"
+
+
+def _checksum(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()
+
+
+def _damaged(name: str) -> SqlError:
+    return sql_error("58030", f'backup file "{name}" is damaged: its checksum does not match')
+
+
+def _unpack(name: str, data: bytes, checksum: str) -> list[tuple[Index, bytes]]:
+    if _checksum(data) != checksum:
+        raise _damaged(name)
+    return _decode_file(zlib.decompress(data))
+
+
+class Archive:
+    """The backups at one location."""
+
+    def __init__(self, location: Location, progress: CopyProgress) -> None:
+        self.location = location
+        self.progress = progress
+
+    async def names(self) -> list[str]:
+        """The oldest first."""
+        return sorted(n.removesuffix(_MANIFEST) for n in await self.location.names() if n.endswith(_MANIFEST))
+
+    async def manifest(self, name: str) -> Manifest:
+        checksum, _, text = (await self.location.read(name + _MANIFEST)).partition(b"\n")
+        if checksum != _checksum(text).encode():
+            raise _damaged(name + _MANIFEST)
+        if msgspec.json.decode(text)["format"] > FORMAT:
+            raise sql_error("0A000", f'backup "{name}" was written by a later release of txndb')
+        return msgspec.json.decode(text, type=Manifest)
+
+    async def chain(self, last: Manifest) -> list[Manifest]:
+        """The full backup and its increments, up to this one."""
+        found = [last]
+        while found[-1].base:
+            found.append(await self.manifest(found[-1].base))
+        return found[::-1]
+
+    async def pages(self, backup: Manifest, indexes: Collection[Index]) -> AsyncIterator[tuple[Index, bytes]]:
+        """Those of some indexes, in order."""
+        for number, file in enumerate(backup.files):
+            if any(index in indexes for index in file.indexes):
+                name = backup.file_name(number)
+                data = await self.location.read(name)
+                for index, page in await self.location.aside(partial(_unpack, name, data, file.sha256)):
+                    if index in indexes:
+                        yield index, page
+                self.progress.bytes_done += file.size
+
+    async def verify(self, backups: list[Manifest]) -> None:
+        """Read all files; raises for the first that is missing or damaged."""
+        self.progress.bytes_total = sum(file.size for backup in backups for file in backup.files)
+        for backup in backups:
+            if backup.base:
+                await self.manifest(backup.base)
+            async for _, page in self.pages(backup, {CATALOGUE, *backup.whole, *backup.continued}):
+                await self.location.aside(partial(decode_page, page))
+
+
+class BackupWriter:
+    """Writes the files of one backup."""
+
+    def __init__(self, archive: Archive, backup: Manifest) -> None:
+        self._archive = archive
+        self._backup = backup
+        self._pages: list[tuple[Index, bytes]] = []
+        self._size = 0
+
+    async def add(self, index: Index, page: bytes) -> None:
+        self._pages.append((index, page))
+        self._size += len(page)
+        if self._size >= FILE_BYTES:
+            await self.end_file()
+
+    async def end_file(self) -> None:
+        pages, self._pages, self._size = self._pages, [], 0
+        if not pages:
+            return
+        location, files = self._archive.location, self._backup.files
+        data = await location.aside(lambda: zlib.compress(msgspec.msgpack.encode(pages), 1))
+        await location.write(self._backup.file_name(len(files)), data)
+        checksum = await location.aside(partial(_checksum, data))
+        files.append(DataFile(len(data), checksum, sorted({index for index, _ in pages})))
+        self._archive.progress.bytes_done += len(data)
+
+    async def finish(self) -> None:
+        """From here on the backup exists."""
+        await self.end_file()
+        text = msgspec.json.encode(self._backup)
+        await self._archive.location.write(
+            self._backup.name + _MANIFEST, _checksum(text).encode() + b"\n" + text
+        )

@@ -1,0 +1,46 @@
+"""Descriptors under other ids. A field holds ids, or oids of types, by its name."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from txndb.sql.catalog.descriptors import FIRST_USER_ID, Descriptor
+from txndb.sql.types.core import USER_TYPES, type_owner
+
+T = TypeVar("T")
+_IDS: Final = ("id", "uses", "referenced_by")
+
+
+def holds_ids(field: str) -> bool:
+    return field in _IDS or field.endswith(("_id", "_ids", "_oid"))
+
+
+def renumbered(value: T, new_id: Callable[[int], int], field: str = "") -> T:
+    """A descriptor, or a field of one."""
+    made: Any = value
+    if isinstance(value, msgspec.Struct):
+        fields = {name: renumbered(getattr(value, name), new_id, name) for name in value.__struct_fields__}
+        made = msgspec.structs.replace(value, **fields)
+    elif isinstance(value, tuple):
+        made = tuple(renumbered(item, new_id, field) for item in value)
+    elif isinstance(value, int) and value > 0 and holds_ids(field):
+        if not field.endswith("_oid"):
+            made = new_id(value)
+        elif value >= USER_TYPES:
+            made = value + 2 * (new_id(type_owner(value)) - type_owner(value))
+    return made  # type: ignore[no-any-return]
+
+
+def ids_in(descriptor: Descriptor) -> list[int]:
+    """Its own, its parts', and those of all that it refers to; none that is built in."""
+    found = set()
+
+    def note(one: int) -> int:
+        found.add(one)
+        return one
+
+    renumbered(descriptor, note)
+    return sorted(one for one in found if one >= FIRST_USER_ID)

@@ -1,0 +1,160 @@
+"""Which objects of a backup's catalogue a RESTORE makes, and which of the cluster's own stand in for others.
+
+Nothing that exists is overwritten. A database must be new or empty. A table's name must be free; a schema, type,
+function or sequence that it needs is made unless there is one of that name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.backup.renumber import ids_in, renumbered
+from txndb.sql.catalog.descriptors import (
+    DatabaseDesc,
+    Descriptor,
+    FunctionDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.mentions import PUBLIC, SELECT, Namespace
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.exec.ddl.mentions import kept_texts
+
+
+def _within(catalog: Catalog, database_id: int) -> list[Descriptor]:
+    schemas = [schema for schema in catalog.schemas(database_id) if schema.database_id]
+    return [
+        *schemas,
+        *catalog.types(database_id),
+        *catalog.functions(database_id),
+        *catalog.relations(database_id),
+    ]
+
+
+class Selection:
+    """From the catalogue `source` into `here`."""
+
+    def __init__(self, source: Catalog, here: Catalog) -> None:
+        self._source = source
+        self._here = here
+        self.made: dict[int, Descriptor] = {}
+        """By their ids in the backup, which they still have."""
+        self.standing: dict[int, int] = {}
+        """For ids of the backup, those of objects that the cluster has."""
+
+    def add_roles(self) -> None:
+        """Their settings."""
+        for role in self._source.roles():
+            self.made[role.id] = role
+            if (own := self._here.role(role.name)) is not None:
+                self.standing[role.id] = own.id
+
+    def add_database(self, database: DatabaseDesc, name: str) -> None:
+        own = self._here.database(name)
+        if own is not None:
+            if _within(self._here, own.id):
+                hint = "Drop it first, or restore one database WITH new_db_name = '…'."
+                raise sql_error("42P04", f'database "{name}" already exists, and is not empty', hint=hint)
+            self.standing[database.id] = own.id
+        self.made[database.id] = replace(database, name=name)
+        self.made |= {one.id: one for one in _within(self._source, database.id)}
+
+    def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
+        """All of one database."""
+        self.standing[tables[0].database_id] = into.id
+        chosen = {table.id for table in tables}
+        for table in tables:
+            for key in table.foreign_keys:
+                if key.table_id not in chosen and not skip_foreign_keys:
+                    raise sql_error(
+                        "2BP01",
+                        f'foreign key "{key.name}" of table "{table.name}" refers to a table that is not restored',
+                        hint="Restore both, or leave the key out: WITH skip_missing_foreign_keys.",
+                    )
+            self.made[table.id] = replace(
+                table,
+                foreign_keys=tuple(key for key in table.foreign_keys if key.table_id in chosen),
+                referenced_by=tuple(other for other in table.referenced_by if other in chosen),
+            )
+        self.made |= {
+            s.id: s for s in self._source.sequences(tables[0].database_id) if s.owner_table_id in chosen
+        }
+        for one in list(self.made.values()):
+            self._add_needs(one, into.id)
+        for one in self.made.values():
+            self._must_be_free(one, into.id)
+
+    def _needs(self, one: Any) -> Iterator[Descriptor]:
+        yield from filter(None, map(self._source.by_id, ids_in(one)))
+        names = Namespace(self._source, one.database_id, getattr(one, "search_path", ()) or PUBLIC)
+        for kept in kept_texts(one):
+            if kept.field != "body":  # which has `uses`
+                yield from names.objects_in(kept.text if kept.field == "query" else SELECT + kept.text)
+
+    def _add_needs(self, one: Descriptor, database_id: int) -> None:
+        for needed in self._needs(one):
+            if needed.id in self.made or needed.id in self.standing:
+                continue
+            if isinstance(needed, TableDesc | ViewDesc):
+                message = f'"{one.name}" depends on "{needed.name}", which is not restored'
+                raise sql_error("2BP01", message, hint="Restore both, or the database.")
+            free = (
+                replace(needed, owner_table_id=0, owner_position=-1)
+                if isinstance(needed, SequenceDesc)
+                else needed
+            )
+            self.made[free.id] = free
+            self._add_needs(free, database_id)
+            if (own := self._namesake(free, database_id)) is not None:
+                self.standing[self.made.pop(free.id).id] = own.id
+
+    def _id_here(self, one: int) -> int:
+        """0 for what is still to be made."""
+        return self.standing.get(one, 0 if one in self.made else one)
+
+    def _namesake(self, one: Any, database_id: int) -> Descriptor | None:
+        if isinstance(one, SchemaDesc):
+            return self._here.schema(one.name, database_id)
+        one = renumbered(one, self._id_here)
+        if isinstance(one, FunctionDesc):
+            wanted = one.schema_id, [a.type_oid for a in one.inputs]
+            overloads = self._here.overloads(database_id, one.name)
+            return next(
+                (f for f in overloads if (f.schema_id, [a.type_oid for a in f.inputs]) == wanted), None
+            )
+        if isinstance(one, SequenceDesc):
+            found = self._here.relation(database_id, one.name, one.schema_id)
+            return found if isinstance(found, SequenceDesc) else None
+        own = self._here.type(database_id, one.name, one.schema_id)
+        if own is not None and not _holds_values_of(own, one):
+            hint = "Restore into another database: WITH into_db = '…'."
+            raise sql_error(
+                "42710", f'type "{one.name}" exists, and differs from that in the backup', hint=hint
+            )
+        return own
+
+    def _must_be_free(self, one: Descriptor, database_id: int) -> None:
+        if not isinstance(one, TableDesc | SequenceDesc | TypeDesc):
+            return
+        names, schema_id = [one.name], self._id_here(one.schema_id)
+        if isinstance(one, TableDesc):
+            names += [index.name for index in one.indexes] + [one.primary.name] * one.has_primary_key
+        for name in names:
+            if self._here.name_taken(database_id, schema_id, name) or self._here.type(
+                database_id, name, schema_id
+            ):
+                hint = "Drop it first, or restore into another database: WITH into_db = '…'."
+                raise sql_error("42P07", f'relation "{name}" already exists', hint=hint)
+
+
+def _holds_values_of(own: TypeDesc, old: TypeDesc) -> bool:
+    """Whether what was stored under the old type means the same, and is allowed."""
+    same = replace(own, id=old.id, labels=old.labels, comment=old.comment, default=old.default) == old
+    return same and set(old.labels) <= set(own.labels)
