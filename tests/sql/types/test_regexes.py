@@ -7,7 +7,8 @@ import time
 import pytest
 
 from txndb.errors import SqlError
-from txndb.sql.types.text import patterns, regexes, regexfns
+from txndb.sql.types import regexes
+from txndb.sql.types.text import patterns, regexfns
 
 LONG = "a" * 20_000
 TOO_SLOW = (

@@ -7,17 +7,15 @@ from typing import Final
 
 from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
-from txndb.sql.catalog import store
-from txndb.sql.catalog.store import decode_counter, encode_counter
-from txndb.sql.exec import sequences
 from txndb.sql.exec.ddl import alter, backfill
 from txndb.sql.exec.ddl.context import DdlContext
+from txndb.sql.exec.sequences import Counter, SequenceCache
 from txndb.sql.exec.table import Row, TableCodec
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.txn.api import KV, Txn
+from txndb.txn.api import Txn
 from txndb.txn.run import run
 
 _run_in = Session._run_in
@@ -49,23 +47,20 @@ async def _each_row_unlocked(
         await fn([codec.decode(value) for _, value in batch])
 
 
-async def _take_block_unlocked(kv: KV, key: bytes, count: int, first: int) -> int:
+async def _advance_unlocked(self: SequenceCache, key: bytes, count: int) -> tuple[int, int]:
     """A counter is read at a snapshot before it is written."""
 
-    async def add(txn: Txn) -> int:
-        (data,) = await kv.snapshot().get([key])
-        value = first if data is None else decode_counter(data)
-        txn.put(key, encode_counter(value + count))
+    async def add(txn: Txn) -> tuple[int, int]:
+        before = Counter.decode(*await self._kv.snapshot().get([key]))
+        txn.put(key, Counter(before.taken + count, before.shift, True).encode(self._kv))
         await txn.commit()
-        return value
+        return before.taken, before.shift
 
-    return await run(kv, add)
+    return await run(self._kv, add)
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "_run_in", _run_in_any_attempt)],
     "D7": [Variant(module, "each_row", _each_row_unlocked) for module in (backfill, alter)],
-    "sequence-unlocked": [
-        Variant(module, "take_block", _take_block_unlocked) for module in (store, sequences)
-    ],
+    "sequence-unlocked": [Variant(SequenceCache, "_advance", _advance_unlocked)],
 }

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from random import Random
 from typing import Any, Final
 
-from txndb.errors import TxndbError
+from txndb.errors import SqlError, TxndbError
 from txndb.sim.clients import ConnectionLostError, SimConnection
 from txndb.sim.machine.clocks import EPOCH_US
 from txndb.sim.machine.host import SimHost
@@ -16,6 +17,7 @@ from txndb.sim.trace import Trace
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public'"
 _TIMEOUT_US: Final = 30_000_000
 _COPIES_MAX: Final = 2
+_GATEWAYS_TRIED: Final = 10
 
 
 class BackupActor:
@@ -26,6 +28,8 @@ class BackupActor:
         self._trace = trace
         self._problem = problem
         self._acts = 0
+        self._taken: tuple[str, str, dict[str, list[Any]]] | None = None
+        """The last chain that was not compared yet: its location, a moment that it covers, and the tables then."""
 
     async def act(self, rng: Random) -> None:
         self._acts += 1
@@ -48,7 +52,23 @@ class BackupActor:
         await asyncio.sleep(rng.random() * 0.3)
         expected = await self._run(rng, f"BEGIN {then}")
         await self._run(rng, increment)
-        await self._run(rng, f"RESTORE DATABASE defaultdb FROM '{name}' {then} WITH new_db_name = '{name}'")
+        self._taken = name, then, expected
+        await self._compare(rng, name, *self._taken)
+        self._taken = None
+
+    async def check(self) -> None:
+        """At rest: restore what faults have kept from it."""
+        try:
+            if self._taken is not None:
+                await self._compare(Random(0), "copy_at_rest", *self._taken)
+        except SqlError as error:
+            if error.code != "22023":  # a gateway's clock was ahead: the chain begins after that moment
+                raise
+
+    async def _compare(
+        self, rng: Random, name: str, place: str, then: str, expected: dict[str, list[Any]]
+    ) -> None:
+        await self._run(rng, f"RESTORE DATABASE defaultdb FROM '{place}' {then} WITH new_db_name = '{name}'")
         found = await self._run(rng, "BEGIN READ ONLY", name)
         self._trace.counts["restored"] += 1
         for table in sorted(expected | found):
@@ -57,6 +77,13 @@ class BackupActor:
 
     async def _run(self, rng: Random, sql: str, database: str = "defaultdb") -> dict[str, list[Any]]:
         """A statement; if it begins a transaction, all tables as that sees them."""
+        for _ in range(_GATEWAYS_TRIED):
+            with suppress(ConnectionLostError):
+                return await self._at_one(rng, sql, database)
+            await asyncio.sleep(0.2)
+        raise ConnectionLostError("no gateway has answered")
+
+    async def _at_one(self, rng: Random, sql: str, database: str) -> dict[str, list[Any]]:
         ready = [host for host in self._hosts if host.ready]
         if not ready:
             raise ConnectionLostError("no node is ready")

@@ -57,6 +57,7 @@ class Operator:
         self._splits = 0
         self._schema = SchemaActor(client, SCHEMA_CLIENT, trace, problem)
         self._race = SchemaRace(hosts, trace, problem)
+        self._backups = BackupActor(hosts, trace, problem)
         self._past = PastReader(client, PAST_CLIENT, trace, problem)
         self._busy: dict[str, asyncio.Task[None]] = {}
         self._actions: dict[str, Callable[[Random], Awaitable[None]]] = {
@@ -65,7 +66,7 @@ class Operator:
             "restart": self._restart,
             "schema": self._schema.act,
             "schema_race": self._race.act,
-            "backup": BackupActor(hosts, trace, problem).act,
+            "backup": self._backups.act,
             "old_read": self._past.act,
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
         }
@@ -96,6 +97,7 @@ class Operator:
 
     async def check(self, client: Client) -> list[str]:
         """What is wrong, on a cluster at rest, with what was done here."""
+        await self._backups.check()
         problems = await self._race.check(client)
         if any(act.kind == "schema" for act in self._schedule.taken):
             problems += await self._schema.check(client)

@@ -332,15 +332,7 @@ class ExprBinder:
             return IsTest(BOOL, arg, node.test, node.negated)
         if isinstance(node.arg, ast.RowExpr) and node.arg.items:
             parts = tuple(IsTest(BOOL, value, "NULL", node.negated) for value in self.values_of(node.arg))
-            return (
-                And(BOOL, parts)
-                if len(parts) > 1
-                else parts[0]
-                if parts
-                else Const(BOOL, True)
-                if parts
-                else Const(BOOL, True)
-            )
+            return And(BOOL, parts) if len(parts) > 1 else parts[0] if parts else Const(BOOL, True)
         bound = self.bind(node.arg)
         fields = row_fields(bound) if isinstance(node.arg, ast.ColumnRef | ast.Star) else ()
         if fields:

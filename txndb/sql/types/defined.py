@@ -13,8 +13,8 @@ from txndb.sql.types.definition import CastRow, TypeDefinition
 from txndb.sql.types.json import pathtext as jsonpath
 from txndb.sql.types.json import scalars as jsonscalars
 from txndb.sql.types.json import text as jsontext
+from txndb.sql.types.lettercase import lower
 from txndb.sql.types.numeric import money
-from txndb.sql.types.text.lettercase import lower
 
 TEMPORAL_PRECISION_MAX: Final = 6
 _SESSION: Final = "session"

@@ -21,8 +21,8 @@ from typing import Any, Final
 from txndb.encoding.keys import encode_decimal, encode_key, encode_str
 from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.json.text import load
+from txndb.sql.types.lettercase import lower
 from txndb.sql.types.ordering import elements, key_form
-from txndb.sql.types.text.lettercase import lower
 
 Terms = list[bytes]
 JSONB: Final = 3802

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.sql.types import arithmetic, bits, casts, hardware, network
+from txndb.sql.types import arithmetic, bits, casts, hardware, network, regexes
 from txndb.sql.types.arithmetic import float_add, float_div, float_mul, float_sub, single
 from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import MULTIRANGES, RANGE_ELEMENTS, TEXT, SqlType
@@ -24,7 +24,7 @@ from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import check_similar
 from txndb.sql.types.numeric import decimals, money, numericmath
 from txndb.sql.types.ordering import record_key
-from txndb.sql.types.text import citext, patterns, regexes, strings, trigrams
+from txndb.sql.types.text import citext, patterns, strings, trigrams
 
 Build = Callable[[tuple[SqlType, ...]], tuple[Callable[..., Any], str | None]]
 

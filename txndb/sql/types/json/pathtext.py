@@ -13,9 +13,9 @@ from json.encoder import encode_basestring
 from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals
-from txndb.sql.types.text import regexes
 
 Node = tuple[Any, ...]
 

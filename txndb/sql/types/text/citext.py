@@ -6,10 +6,11 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
+from txndb.sql.types import regexes
 from txndb.sql.types.defined import CITEXT
 from txndb.sql.types.definition import Row
-from txndb.sql.types.text import patterns, regexes, regexfns, strings
-from txndb.sql.types.text.lettercase import lower, upper
+from txndb.sql.types.lettercase import lower, upper
+from txndb.sql.types.text import patterns, regexfns, strings
 
 _BOOL, _INT4, _TEXT, _TEXTS = 16, 23, 25, 1009
 

@@ -12,8 +12,8 @@ from functools import lru_cache
 import regex
 
 from txndb.errors import sql_error
-from txndb.sql.types.text.lettercase import lower
-from txndb.sql.types.text.regexes import MATCH_S_MAX, too_slow
+from txndb.sql.types.lettercase import lower
+from txndb.sql.types.regexes import MATCH_S_MAX, too_slow
 
 Matcher = Callable[[str], bool]
 Run = list[str | None]

@@ -9,7 +9,7 @@ from typing import Final
 import regex
 
 from txndb.errors import sql_error
-from txndb.sql.types.text.regexes import Match, find, find_all
+from txndb.sql.types.regexes import Match, find, find_all
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
 
 _WHOLE: Final = 0
