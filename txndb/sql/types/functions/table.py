@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.sql.types import bits, casts, hardware, network
+from txndb.sql.types import bits, casts, hardware, lettercase, network, regexes
 from txndb.sql.types.arithmetic import float_div, float_mul, float_power, int_mod
 from txndb.sql.types.binio import binary_encoder
 from txndb.sql.types.context import EvalContext
@@ -32,9 +32,7 @@ from txndb.sql.types.ordering import elements, sort_key
 from txndb.sql.types.text import (
     citext,
     identifiers,
-    lettercase,
     patterns,
-    regexes,
     regexfns,
     strings,
 )
