@@ -209,8 +209,8 @@ def _readings(filters: tuple[Bound, ...]) -> Iterator[tuple[Bound, str, Bound]]:
     for one in _flatten(filters):
         if isinstance(one, Call) and one.operator and len(one.args) == 2:
             yield one.args[0], one.name, one.args[1]
-            if one.name in ("<@", "&&"):
-                yield one.args[1], "&&" if one.name == "&&" else "@>", one.args[0]
+            if one.name in ("<@", "&&", "@@"):
+                yield one.args[1], "@>" if one.name == "<@" else one.name, one.args[0]
 
 
 def _wants_constants(scan: Scan) -> bool:

@@ -86,6 +86,7 @@ class SessionContext:
         self.isolation = settings.get("default_transaction_isolation")
         self.env.zone = session_zone(settings.get("TimeZone"))
         self.env.styles = settings.styles()
+        self.env.search_configuration = settings.get("default_text_search_config")
         self.env.similarity_threshold = float(settings.get("pg_trgm.similarity_threshold"))
         path = [p.strip().strip('"') for p in settings.get("search_path").split(",")]
         path = [p for p in path if p and p != "$user"]

@@ -12,6 +12,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse.keywords import words
 from txndb.sql.types.context import Styles
 from txndb.sql.types.encodings import find_encoding
+from txndb.sql.types.search.words import CONFIGURATIONS
 from txndb.sql.types.zones import fixed_zone, session_zone
 
 _DURATION = re.compile(
@@ -154,6 +155,10 @@ def _level(name: str, value: str) -> str:
     return text
 
 
+def _search_configuration(name: str, value: str) -> str:
+    return "pg_catalog." + _only(*CONFIGURATIONS.values())(name, value.removeprefix("pg_catalog."))
+
+
 def _isolation(name: str, value: str) -> str:
     text = value.lower()
     if text not in ("serializable", "repeatable read", "read committed", "read uncommitted"):
@@ -182,6 +187,7 @@ _LIST: Final = (
     Parameter("DateStyle", "ISO, MDY", reported=True),
     Parameter("default_table_access_method", "heap"),
     Parameter("default_tablespace", "", _only("", "pg_default")),
+    Parameter("default_text_search_config", "pg_catalog.english", _search_configuration),
     Parameter("default_transaction_isolation", "serializable", _isolation),
     Parameter("default_transaction_read_only", "off", _bool, True),
     Parameter("default_transaction_deferrable", "off", _bool),

@@ -303,7 +303,7 @@ def _input_cast(target: SqlType) -> Cast | None:
         return None
     parse = text_parser(target if target.oid == 1186 else target.base)
     element = find_type(target.element)
-    if (
+    if target.name != "regconfig" and (  # those are all built in
         _reads_session(target)
         or target.oid in _TEXT_NEEDS_SESSION
         or (element is not None and element.oid in _TEXT_NEEDS_SESSION)

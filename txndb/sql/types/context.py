@@ -73,6 +73,7 @@ class EvalContext:
         "random_bytes",
         "routines",
         "schema",
+        "search_configuration",
         "session",
         "similarity_threshold",
         "statement_time_us",
@@ -99,6 +100,7 @@ class EvalContext:
     ) -> None:
         self.zone = zone
         self.styles = USUAL_STYLES
+        self.search_configuration = "english"
         self.similarity_threshold = 0.3
         self.txn_time_us = txn_time_us
         self.statement_time_us = statement_time_us

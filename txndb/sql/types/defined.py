@@ -15,6 +15,7 @@ from txndb.sql.types.json import scalars as jsonscalars
 from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.numeric import money
+from txndb.sql.types.search import queries, vectors
 
 TEMPORAL_PRECISION_MAX: Final = 6
 _SESSION: Final = "session"
@@ -269,6 +270,32 @@ _CITEXT: Final = TypeDefinition(
         CastRow(16, CITEXT, "assignment", lambda value: "true" if value else "false"),
     ),
 )
+_TSVECTOR: Final = TypeDefinition(
+    oid=3614,
+    array=3643,
+    name="tsvector",
+    kind="str",
+    parse=lambda text, ctx: vectors.canonical(_without_zero(text)),
+    format=_identity,
+    encode=vectors.encode,
+    decode=vectors.decode,
+    order=vectors.order_key,
+    key=("bytes", vectors.order_key),
+    extremes=False,
+)
+_TSQUERY: Final = TypeDefinition(
+    oid=3615,
+    array=3645,
+    name="tsquery",
+    kind="str",
+    parse=lambda text, ctx: queries.make(queries.parse(_without_zero(text))),
+    format=queries.show,
+    encode=queries.encode,
+    decode=queries.decode,
+    order=queries.order_key,
+    key=("bytes", queries.order_key),
+    extremes=False,
+)
 
 _ALL: Final = (
     JSON,
@@ -282,6 +309,8 @@ _ALL: Final = (
     JSONPATH,
     _CITEXT,
     money.TYPE,
+    _TSVECTOR,
+    _TSQUERY,
     *hardware.TYPES,
 )
 DEFINITIONS: Final = {definition.oid: definition for definition in _ALL}

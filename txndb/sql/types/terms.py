@@ -8,6 +8,7 @@ condition is always tested as well. Terms are stored: how they are made is part 
 | `array_ops` | each element, as it stands in a key |
 | `jsonb_path_ops` | each scalar with the keys that lead to it |
 | `jsonb_ops` | those, and the keys of the outermost object |
+| `tsvector_ops` | each lexeme |
 | `gin_trgm_ops` | each three characters in a row, in lower case; all that are not ASCII count as one |
 """
 
@@ -23,6 +24,7 @@ from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.json.text import load
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.ordering import elements, key_form
+from txndb.sql.types.search import matching, queries, vectors
 
 Terms = list[bytes]
 JSONB: Final = 3802
@@ -30,6 +32,7 @@ OPERATORS: Final = {
     "array_ops": ("@>", "&&"),
     "jsonb_ops": ("@>", "?", "?|", "?&"),
     "jsonb_path_ops": ("@>",),
+    "tsvector_ops": ("@@",),
     "gin_trgm_ops": ("~~", "~~*"),
 }
 """By class: what its index answers, with the column on the left."""
@@ -42,6 +45,8 @@ def classes_of(type_: SqlType) -> tuple[str, ...]:
     """Those that take a type, its default first ("" where it has none)."""
     if type_.kind == "array":
         return ("array_ops",)
+    if type_.name == "tsvector":
+        return ("tsvector_ops",)
     if type_.oid == JSONB:
         return ("jsonb_ops", "jsonb_path_ops")
     return ("", "gin_trgm_ops") if type_.oid in (25, 1043) else ("",)
@@ -53,11 +58,15 @@ def terms_of(name: str, type_: SqlType) -> Callable[[Any], Terms]:
         element = type_by_oid(type_.element)
         kind, form = key_form(element) or (element.kind, lambda item: item)
         return lambda value: [encode_key((kind,), (form(i),)) for i in elements(value) if i is not None]
+    if name == "tsvector_ops":
+        return lambda value: list(map(str.encode, vectors.load(value)))
     return {"jsonb_ops": _scalars_and_keys, "jsonb_path_ops": _scalars, "gin_trgm_ops": _trigrams}[name]
 
 
 def alternatives(name: str, type_: SqlType, operator: str, value: Any) -> list[Terms]:
     """What `column operator value` looks for. An alternative without terms may be met by any row."""
+    if name == "tsvector_ops":
+        return [list(map(str.encode, one)) for one in matching.needed(queries.load(value))]
     if name == "gin_trgm_ops":
         return [[t for run in _LITERAL.findall(value) for t in _trigrams(_ESCAPED.sub(r"\1", run))]]
     if name == "array_ops":

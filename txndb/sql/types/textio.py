@@ -42,6 +42,7 @@ from txndb.sql.types.nested.arraytext import (
 from txndb.sql.types.nested.ranges import format_range, parse_range
 from txndb.sql.types.nested.records import Record, class_of, field_types, split_record
 from txndb.sql.types.numeric import decimals
+from txndb.sql.types.search import words
 from txndb.sql.types.typmods import typmod_applier
 
 Parser = Callable[[str, EvalContext], Any]
@@ -292,6 +293,7 @@ _PARSERS: Final[dict[int, Parser]] = {
     1114: dateparse.parse_timestamp,
     1184: dateparse.parse_timestamptz,
     1186: parse_interval,
+    3734: lambda text, ctx: words.configuration(text),
     1700: parse_numeric,
     2275: parse_text_value,
     2278: parse_void,
@@ -417,6 +419,7 @@ _FORMATTERS: Final[dict[int, Formatter]] = {
     1186: interval.format_interval,
     1700: decimals.format_numeric,
     2950: format_uuid,
+    3734: lambda oid: words.CONFIGURATIONS.get(oid, str(oid or "-")),
     2278: lambda value: "",
     **{oid: definition.format for oid, definition in DEFINITIONS.items()},
 }

@@ -420,6 +420,7 @@ INVERTED_CLASSES: Final = {
     "array_ops": (10064, 2277, True),
     "jsonb_ops": (10090, 3802, True),
     "jsonb_path_ops": (10091, 3802, False),
+    "tsvector_ops": (10073, 3614, True),
     "gin_trgm_ops": (14200, 25, False),
 }
 """Oid, type, and whether it is the type's default."""

@@ -19,7 +19,7 @@ from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import MULTIRANGES, RANGE_ELEMENTS, TEXT, SqlType
 from txndb.sql.types.datetime import clock, interval
 from txndb.sql.types.defined import DEFINITIONS
-from txndb.sql.types.functions import arrays, jsonrows
+from txndb.sql.types.functions import arrays, jsonrows, searchrows
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import check_similar
 from txndb.sql.types.numeric import decimals, money, numericmath
@@ -299,6 +299,7 @@ _TYPE_ROWS: Final = (
     *ranges.operators(),
     *multiranges.operators(),
     *citext.OPERATORS,
+    *searchrows.OPERATORS,
     *trigrams.OPERATORS,
     *hardware.OPERATORS,
     *money.OPERATORS,
@@ -308,6 +309,8 @@ _TYPE_ROWS: Final = (
 def _rows_of_types() -> Rows:
     for name, args, result, fn in _TYPE_ROWS:
         yield name, OperatorRow(args, result, fn)
+    for name, args, result, fn in searchrows.SESSION_OPERATORS:
+        yield name, OperatorRow(args, result, fn, None, "session")
     yield "%", OperatorRow((25, 25), _BOOL, trigrams.is_similar, None, "session")
 
 

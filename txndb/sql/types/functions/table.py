@@ -19,7 +19,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import MULTIRANGES, RANGE_ELEMENTS, SqlType, type_by_oid
 from txndb.sql.types.datetime import clock, fromtemplate, interval, templates
 from txndb.sql.types.datetime import functions as datefns
-from txndb.sql.types.functions import arrays, extensions, jsonrows
+from txndb.sql.types.functions import arrays, extensions, jsonrows, searchrows
 from txndb.sql.types.functions import rare as rarefunctions
 from txndb.sql.types.functions.operatortable import OPERATORS
 from txndb.sql.types.functions.rare import DEGREE
@@ -486,9 +486,12 @@ def _of_types() -> Rows:
         *ranges.functions(),
         *multiranges.functions(),
         *citext.FUNCTIONS,
+        *searchrows.functions(),
         *hardware.FUNCTIONS,
     ):
         yield name, FunctionRow(args, result, fn)
+    for name, args, result, fn in searchrows.SESSION_FUNCTIONS:
+        yield name, FunctionRow(args, result, fn, needs="session")
     for oid, one in MULTIRANGES.items():
         yield (
             type_by_oid(oid).name,

@@ -1,0 +1,1 @@
+"""Full-text search (PostgreSQL manual, chapter 12)."""

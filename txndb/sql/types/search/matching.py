@@ -1,0 +1,214 @@
+"""Whether a document meets a query, and how well: @@, ts_rank and ts_rank_cd, with PostgreSQL's formulas."""
+
+from __future__ import annotations
+
+import math
+from array import array
+from collections.abc import Iterator, Sequence
+from itertools import combinations, pairwise, product
+from typing import Any, Final, NamedTuple
+
+from txndb.errors import sql_error
+from txndb.sql.types.search import queries, vectors
+from txndb.sql.types.search.queries import Joined, Lexeme, Query
+from txndb.sql.types.search.vectors import POSITION_MAX, Places, Vector
+
+USUAL_WEIGHTS: Final = (0.1, 0.2, 0.4, 1.0)
+
+
+def _named(vector: Vector, lexeme: Lexeme) -> list[str]:
+    if lexeme.prefix:
+        return [text for text in vector if text.startswith(lexeme.text)]
+    return [lexeme.text] if lexeme.text in vector else []
+
+
+def _weighing(places: Places, lexeme: Lexeme) -> list[int]:
+    return [at for at, weight in places.items() if not lexeme.weights or lexeme.weights >> weight & 1]
+
+
+class _Ends(NamedTuple):
+    """Where matches of a part of a phrase end, or with `others` where none does; they begin `width` before."""
+
+    positions: frozenset[int] = frozenset()
+    others: bool = False
+    width: int = 0
+
+    def __bool__(self) -> bool:
+        return self.others or bool(self.positions)
+
+
+def _ends(vector: Vector, query: Query) -> _Ends | None:
+    """None: not known, for a lexeme has no positions."""
+    assert query is not None
+    if isinstance(query, Lexeme):
+        found = [vector[text] for text in _named(vector, query)]
+        return _Ends(frozenset(at for p in found for at in _weighing(p, query))) if all(found) else None
+    right = _ends(vector, query.right)
+    if query.sign == "!":
+        return None if right is None else right._replace(others=not right.others)
+    left, either = _ends(vector, query.left), query.sign == "|"
+    if (all if either else any)(side is not None and not side for side in (left, right)):
+        return _Ends()
+    if left is None or right is None:
+        return None
+    left, right = left or _Ends(), right or _Ends()
+    width = left.width + query.distance + right.width if query.sign == "<" else max(left.width, right.width)
+    ones = {at + width - left.width for at in left.positions}
+    twos = {at + (width - right.width) * (query.sign != "<") for at in right.positions}
+    holds = any if either else all
+    others = holds((left.others, right.others))
+    ends = (
+        at
+        for at in ones | twos
+        if holds(((at in ones) != left.others, (at in twos) != right.others)) != others
+    )
+    return _Ends(frozenset(ends), others, width)
+
+
+def _meets(vector: Vector, query: Query) -> bool:
+    match query:
+        case Lexeme():
+            return any(not vector[text] or _weighing(vector[text], query) for text in _named(vector, query))
+        case Joined("!", _, right):
+            return not _meets(vector, right)
+        case Joined("&", left, right):
+            return _meets(vector, left) and _meets(vector, right)
+        case Joined("|", left, right):
+            return _meets(vector, left) or _meets(vector, right)
+    return query is not None and bool(_ends(vector, query))
+
+
+def matches(vector: str, query: str) -> bool:
+    return _meets(vectors.load(vector), queries.load(query))
+
+
+def needed(query: Query) -> list[list[str]]:
+    """Alternatives: a document that meets the query has all lexemes of one."""
+    if query is None:
+        return []
+    if isinstance(query, Lexeme) or query.sign == "!":
+        return [[query.text] if isinstance(query, Lexeme) and not query.prefix else []]
+    left, right = needed(query.left), needed(query.right)
+    if query.sign == "|":
+        return left + right
+    if len(left) > 1 and len(right) > 1:  # their product may be huge, and one side will do
+        return left if all(left) else right
+    return [a + b for a in left for b in right]
+
+
+def _real(value: float) -> float:
+    return array("f", (value,))[0]
+
+
+def _checked(weights: Sequence[Any]) -> list[float]:
+    if len(weights) < 4 or isinstance(weights[0], list):
+        raise sql_error("2202E", "array of weight must have one dimension, and four elements")
+    if None in weights:
+        raise sql_error("22004", "array of weight must not contain nulls")
+    if any(weight > 1 for weight in weights[:4]):
+        raise sql_error("22023", "weight out of range")
+    return [
+        _real(given if given >= 0 else usual) for given, usual in zip(weights, USUAL_WEIGHTS, strict=False)
+    ]
+
+
+def _lexemes(query: Query) -> list[Lexeme]:
+    return [one for one in queries.nodes(query) if isinstance(one, Lexeme)]
+
+
+def _normalized(rank: float, vector: Vector, method: int, base: float) -> float:
+    length = sum(len(places) or 1 for places in vector.values())
+    for bit, by in (
+        (1, math.log(length + 1, base)),
+        (2, length),
+        (8, len(vector)),
+        (16, math.log2(len(vector) + 1)),
+    ):
+        rank /= by if method & bit and by else 1
+    return _real(rank / (rank + 1) if method & 32 else rank)
+
+
+def _by_frequency(found: list[list[Places]], weights: list[float]) -> float:
+    """The n-th occurrence counts by 1/n², the heaviest fully."""
+    total = 0.0
+    for places in (places for entries in found for places in entries):
+        each, part = [weights[weight] for weight in places.values() or (0,)], 0.0
+        for number, weight in enumerate(each, 1):
+            part = _real(part + _real(weight / number**2))
+        most = max(each)
+        total = _real(
+            total + _real(_real(most + part) - _real(most / (each.index(most) + 1) ** 2)) / (math.pi**2 / 6)
+        )
+    return _real(total / len(found))
+
+
+def _by_distance(found: list[list[Places]], weights: list[float]) -> float:
+    """Each pair of different lexemes counts, the nearer the more."""
+    total, nowhere = None, {POSITION_MAX: 0}
+    for earlier, later in combinations(filter(None, found), 2):
+        for places in later:
+            for (a, one), (b, other) in product(
+                (places or nowhere).items(), (earlier[-1] or nowhere).items()
+            ):
+                if a != b or not places or not earlier[-1]:
+                    near = (
+                        1 / (1.005 + 0.05 * math.exp(abs(a - b) / 1.5 - 2))
+                        if 0 < abs(a - b) <= 100
+                        else 1e-30
+                    )
+                    part = _real(math.sqrt(_real(_real(weights[one] * weights[other]) * _real(near))))
+                    total = part if total is None else _real(1 - (1 - total) * (1 - part))
+    return 1e-20 if total is None else total
+
+
+def rank(weights: Sequence[Any], value: str, wanted: str, method: int = 0) -> float:
+    """ts_rank."""
+    vector, query, checked = vectors.load(value), queries.load(wanted), _checked(weights)
+    if not vector or query is None:
+        return 0.0
+    lexemes = sorted({one.text: one for one in reversed(_lexemes(query))}.values())
+    found = [[vector[text] for text in _named(vector, one)] for one in lexemes]
+    paired = isinstance(query, Joined) and query.sign in "&<" and len(found) > 1
+    return _normalized((_by_distance if paired else _by_frequency)(found, checked), vector, method, 2)
+
+
+Hit = tuple[int, int, str]
+
+
+def _covers(hits: list[Hit], query: Query) -> Iterator[list[Hit]]:
+    """The shortest runs that meet the query."""
+
+    def reach(indexes: range) -> int | None:
+        part: Vector = {}
+        for index in indexes:
+            at, weight, text = hits[index]
+            part.setdefault(text, {})[at] = weight
+            if _meets(part, query):
+                return index
+        return None
+
+    first = 0
+    while (last := reach(range(first, len(hits)))) is not None:
+        first = reach(range(last, first - 1, -1)) or first
+        yield hits[first : last + 1]
+        first += 1
+
+
+def rank_by_covers(weights: Sequence[Any], value: str, wanted: str, method: int = 0) -> float:
+    """ts_rank_cd: Clarke, Cormack and Tudhope, "Relevance Ranking for One to Three Term Queries" (1999)."""
+    vector, query, checked = vectors.load(value), queries.load(wanted), _checked(weights)
+    named = ((text, one) for one in _lexemes(query) for text in _named(vector, one))
+    hits = sorted(
+        {(at, vector[text][at], text) for text, one in named for at in _weighing(vector[text], one)}
+    )
+    total, middles = 0.0, []
+    for cover in _covers(hits, query):
+        noise = cover[-1][0] - cover[0][0] - len(cover) + 1
+        mean = len(cover) / sum(
+            1 / checked[weight] if checked[weight] else math.inf for _, weight, _ in cover
+        )
+        total += mean / (1 + (noise if noise >= 0 else (len(cover) - 1) // 2))
+        middles.append((cover[-1][0] + cover[0][0]) / 2)
+    if method & 4 and (nearness := sum(1 / (b - a) for a, b in pairwise(middles) if b > a)):
+        total /= len(middles) / nearness
+    return _normalized(total, vector, method, math.e)

@@ -1,0 +1,186 @@
+"""TSQUERY: lexemes joined by & | ! and <->. A value is its text, with all parentheses that its shape needs."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import Final, NamedTuple, NoReturn
+
+from txndb.errors import sql_error
+from txndb.sql.types.search.vectors import POSITION_MAX, QUOTED, WEIGHTS, quoted, unquoted
+
+
+class Lexeme(NamedTuple):
+    """`weights`: a bit for each that it may have; 0 for any."""
+
+    text: str
+    weights: int = 0
+    prefix: bool = False
+
+
+class Joined(NamedTuple):
+    """`sign` is ! (of `right` alone), &, | or <, which has a `distance`."""
+
+    sign: str
+    left: Query
+    right: Query
+    distance: int = 0
+
+
+Query = Lexeme | Joined | None
+"""None: nothing, or the place of a stop word."""
+
+_LEVELS: Final = {"|": 1, "&": 2, "<": 3, "!": 4}
+_CODES: Final = " !&|<"
+_LEXEME: Final = re.compile(rf"({QUOTED}|(?!')(?>[^\s!&|()<:\\]|\\.)++)(?::([A-Da-d*]*))?", re.DOTALL)
+_SIGN: Final = re.compile(r"\s*+([!&|()]|<(?:-|[0-9]{1,9})>|)")
+
+
+def followed(left: Query, right: Query, distance: int = 1) -> Query:
+    if not 0 <= distance <= POSITION_MAX + 1:
+        message = "distance in phrase operator must be an integer value between zero and 16384 inclusive"
+        raise sql_error("22023", message)
+    return Joined("<", left, right, distance)
+
+
+class _Parser:
+    def __init__(self, text: str, operand: Callable[[Lexeme], Query]) -> None:
+        self._text = text
+        self._operand = operand
+        self._move(0)
+
+    def _move(self, to: int) -> None:
+        found = _SIGN.match(self._text, to)
+        assert found is not None
+        self._sign, self._at = found[1], found.end()
+
+    def _fail(self) -> NoReturn:
+        raise sql_error("42601", f'syntax error in tsquery: "{self._text}"')
+
+    def whole(self) -> Query:
+        found = self._above(0)
+        return self._fail() if self._sign or self._at < len(self._text) else found
+
+    def _above(self, level: int) -> Query:
+        """An operand, and the operators behind it that bind tighter than `level`."""
+        sign = self._sign
+        left: Query
+        if sign in ("!", "("):
+            self._move(self._at)
+            left = Joined("!", None, self._above(3)) if sign == "!" else self._above(0)
+            if sign == "(":
+                self._move(self._at if self._sign == ")" else self._fail())
+        else:
+            found = (not sign and _LEXEME.match(self._text, self._at)) or self._fail()
+            marks = (found[2] or "").upper()
+            weights = sum(1 << at for at, letter in enumerate(WEIGHTS) if letter in marks)
+            left = self._operand(Lexeme(unquoted(found[1]), weights, "*" in marks))
+            self._move(found.end())
+        while level < (own := _LEVELS.get((sign := self._sign)[:1], 0)) < 4:
+            self._move(self._at)
+            right = self._above(own)
+            left = (
+                followed(left, right, int(sign.strip("<->") or 1)) if own == 3 else Joined(sign, left, right)
+            )
+        return left
+
+
+def parse(text: str, operand: Callable[[Lexeme], Query] = lambda lexeme: lexeme) -> Query:
+    """`operand` gives what stands for each one that is written."""
+    return _Parser(text, operand).whole() if text.strip() else None
+
+
+load: Final = lru_cache(maxsize=256)(parse)
+
+
+def _without_gaps(query: Query) -> tuple[Query, int, int]:
+    """Without stop words; and by how many places they had made it longer at the left, and at the right."""
+    if not isinstance(query, Joined):
+        return query, 0, 0
+    (left, before, between), (right, more, after) = _without_gaps(query.left), _without_gaps(query.right)
+    phrase = query.sign == "<"
+    if query.sign == "!":
+        return right and query._replace(right=right), more, after
+    if left and right:
+        made = Joined(
+            query.sign, left, right, min(query.distance + between + more, POSITION_MAX + 1) * phrase
+        )
+        return made, before * phrase, after * phrase
+    gap = between + query.distance + more
+    if left:
+        return left, before, gap if phrase else between
+    if right:
+        return right, gap if phrase else more, after
+    return (None, gap, gap) if phrase else (None, max(before, more), max(before, more))
+
+
+def _text(query: Query, outer: float, exact: bool) -> str:
+    if query is None:
+        return ""
+    if isinstance(query, Lexeme):
+        marks = "*" * query.prefix + "".join(WEIGHTS[at] for at in (3, 2, 1, 0) if query.weights >> at & 1)
+        return quoted(query.text) + (marks and ":" + marks)
+    level, sign = _LEVELS[query.sign], query.sign
+    if sign == "!":
+        return "!" + _text(query.right, level, exact)
+    right = _text(query.right, level + 0.5 * (exact or sign == "<"), exact)
+    if sign == "<":
+        sign = "<->" if query.distance == 1 else f"<{query.distance}>"
+    text = f"{_text(query.left, level, exact)} {sign} {right}"
+    return f"( {text} )" if level < outer else text
+
+
+def make(query: Query) -> str:
+    """The value."""
+    return _text(_without_gaps(query)[0], 0, True)
+
+
+def show(value: str) -> str:
+    return _text(load(value), 0, False)
+
+
+def nodes(query: Query) -> Iterator[Lexeme | Joined]:
+    """Each operator, then its right side, then its left."""
+    todo = [query]
+    while todo:
+        if (one := todo.pop()) is not None:
+            yield one
+            todo += one[1:3] if isinstance(one, Joined) else ()
+
+
+def order_key(value: str) -> bytes:
+    """As in PostgreSQL the smaller comes first, and the order means nothing else."""
+    found = list(nodes(load(value)))
+    size = sum(len(one.text.encode()) + 1 for one in found if isinstance(one, Lexeme))
+    return struct.pack("!II", len(found), size) + value.encode()
+
+
+def encode(value: str) -> bytes:
+    parts = [
+        bytes((1, one.weights, one.prefix)) + one.text.encode() + b"\0"
+        if isinstance(one, Lexeme)
+        else bytes((2, _CODES.index(one.sign))) + one.distance.to_bytes(2 * (one.sign == "<"))
+        for one in nodes(load(value))
+    ]
+    return len(parts).to_bytes(4) + b"".join(parts)
+
+
+def decode(data: bytes) -> str:
+    rest = iter(data[4:])
+
+    def node() -> Query:
+        kind, code = next(rest), next(rest)
+        if kind == 1:
+            prefix, text = bool(next(rest)), bytes(iter(rest.__next__, 0)).decode()
+            return Lexeme(text, code, prefix) if text else None
+        sign = _CODES[1:][code - 1]
+        distance, right = next(rest) << 8 | next(rest) if sign == "<" else 0, node()
+        return Joined(sign, None if sign == "!" else node(), right, distance)
+
+    with suppress(StopIteration, ValueError, IndexError):
+        if encode(value := make(node() if data[4:] else None)) == data:
+            return value
+    raise sql_error("22P03", "incorrect binary data format for type tsquery")

@@ -1,0 +1,161 @@
+"""TSVECTOR: a document's lexemes with their places. A value is its text, `'cat':3A 'fat':2,11`."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from typing import Any, Final
+
+from txndb.encoding.keys import encode_int
+from txndb.errors import sql_error
+
+Places = dict[int, int]
+"""Weights by ascending position: 0 for D, to 3 for A."""
+Vector = dict[str, Places]
+
+WEIGHTS: Final = "DCBA"
+POSITION_MAX: Final = 16383
+LEXEME_BYTES_MAX: Final = 2046
+_PLACES_MAX: Final = 256
+_BYTES_MAX: Final = 1048575
+QUOTED: Final = r"'(?>[^'\\]|\\.|'')++'"
+_PLACE: Final = r"0*[1-9][0-9]{0,8}[A-Da-d*]?"
+_ENTRY: Final = re.compile(
+    rf"\s*+({QUOTED}|(?!'):?(?>[^\s:\\]|\\.)*+)(?::({_PLACE}(?:,{_PLACE})*)(?=\s|\Z)|(?![:\\]))\s*+",
+    re.DOTALL,
+)
+
+
+def quoted(lexeme: str) -> str:
+    if len(lexeme.encode()) > LEXEME_BYTES_MAX:
+        raise sql_error(
+            "54000", f"word is too long ({len(lexeme.encode())} bytes, max {LEXEME_BYTES_MAX} bytes)"
+        )
+    return "'" + lexeme.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def unquoted(text: str) -> str:
+    if text[0] != "'":
+        return re.sub(r"(?s)\\(.)", r"\1", text)
+    return re.sub(r"(?s)[\\'](.)", r"\1", text[1:-1]) if "\\" in text or "''" in text else text[1:-1]
+
+
+def _entries(text: str) -> Iterator[tuple[str, Places]]:
+    at = 0 if text.strip() else len(text)
+    while at < len(text):
+        found = _ENTRY.match(text, at)
+        if found is None or not found[1]:
+            raise sql_error("42601", f'syntax error in tsvector: "{text}"')
+        places: Places = {}
+        for place in found[2].upper().replace("*", "A").split(",") if found[2] else ():
+            position = int(place.rstrip(WEIGHTS))
+            places[position] = max(places.get(position, 0), WEIGHTS.find(place[-1]))
+        yield unquoted(found[1]), places
+        at = found.end()
+
+
+@lru_cache(maxsize=16)
+def load(value: str) -> Vector:
+    """What a value says, which nobody may change."""
+    return dict(_entries(value))
+
+
+def make(entries: Iterable[tuple[str, Places]], places_max: int = _PLACES_MAX) -> str:
+    """The value of lexemes in any order, repeated or not."""
+    merged: Vector = {}
+    for lexeme, places in entries:
+        known = merged.setdefault(lexeme, {})
+        for given, weight in places.items():
+            position = min(given, POSITION_MAX)
+            known[position] = max(weight, known.get(position, 0))
+    if sum(map(len, merged)) > _BYTES_MAX:
+        raise sql_error("54000", f"string is too long for tsvector (max {_BYTES_MAX} bytes)")
+    return " ".join(
+        quoted(lexeme)
+        + ":" * bool(places)
+        + ",".join(
+            f"{at}{WEIGHTS[weight] if weight else ''}" for at, weight in sorted(places.items())[:places_max]
+        )
+        for lexeme, places in sorted(merged.items())
+    )
+
+
+def canonical(text: str) -> str:
+    return make(_entries(text))
+
+
+def order_key(value: str) -> bytes:
+    """As in PostgreSQL the smaller comes first, and the order means nothing else."""
+    vector, size = load(value), 0
+    for lexeme, places in vector.items():
+        size += 4 + len(lexeme.encode())
+        size += size % 2 + 2 + 2 * len(places) if places else 0
+    return encode_int(size) + encode_int(len(vector)) + value.encode()
+
+
+def encode(value: str) -> bytes:
+    """The count; then each lexeme ended by a zero, the count of its places, and those with the weight on top."""
+    vector = load(value)
+    return len(vector).to_bytes(4) + b"".join(
+        lexeme.encode()
+        + struct.pack(f"!x{len(places) + 1}H", len(places), *(w << 14 | at for at, w in places.items()))
+        for lexeme, places in vector.items()
+    )
+
+
+def decode(data: bytes) -> str:
+    entries, at, data = [], 4, bytes(data)
+    try:
+        for _ in range(*struct.unpack_from("!I", data)):
+            end = data.index(0, at + 1)
+            numbers = struct.unpack_from(f"!{int.from_bytes(data[end + 1 : end + 3])}H", data, end + 3)
+            entries.append((data[at:end].decode(), {n & POSITION_MAX: n >> 14 for n in numbers}))
+            at = end + 3 + 2 * len(numbers)
+    except (ValueError, struct.error):
+        at = -1
+    if at != len(data) or any(0 in places or "\0" in lexeme for lexeme, places in entries):
+        raise sql_error("22P03", "incorrect binary data format for type tsvector")
+    return make(entries)
+
+
+def concatenate(a: str, b: str) -> str:
+    last = max((at for places in load(a).values() for at in places), default=0)
+    moved = ((lexeme, {at + last: w for at, w in places.items()}) for lexeme, places in load(b).items())
+    return make((*load(a).items(), *moved))
+
+
+def _weight(letter: Any) -> int:
+    if letter is None:
+        raise sql_error("22004", "weight array may not contain nulls")
+    if str(letter).upper() not in tuple(WEIGHTS):
+        raise sql_error("22023", f'unrecognized weight: "{letter}"')
+    return WEIGHTS.index(letter.upper())
+
+
+def set_weight(value: str, letter: str, only: list[str] | None = None) -> str:
+    weight = _weight(letter)
+    return make(
+        (x, dict.fromkeys(p, weight) if only is None or x in only else p) for x, p in load(value).items()
+    )
+
+
+def of_weights(value: str, letters: list[str]) -> str:
+    """ts_filter."""
+    weights = set(map(_weight, letters))
+    kept = ((x, {at: w for at, w in places.items() if w in weights}) for x, places in load(value).items())
+    return make(entry for entry in kept if entry[1])
+
+
+def without(value: str, lexemes: list[str]) -> str:
+    """ts_delete."""
+    return make(entry for entry in load(value).items() if entry[0] not in lexemes)
+
+
+def of_lexemes(lexemes: list[str]) -> str:
+    """array_to_tsvector."""
+    if not all(lexemes):
+        code, what = ("2200F", "empty strings") if "" in lexemes else ("22004", "nulls")
+        raise sql_error(code, f"lexeme array may not contain {what}")
+    return make((lexeme, {}) for lexeme in lexemes)

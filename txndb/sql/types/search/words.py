@@ -1,0 +1,149 @@
+"""From texts to lexemes, by the configurations simple and english. What comes out is stored, in indexes too."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from functools import cache, lru_cache, reduce
+from itertools import count, pairwise
+from typing import Final
+
+import regex
+
+from txndb.errors import sql_error
+from txndb.sql.types.lettercase import lower
+from txndb.sql.types.regexes import MATCH_S_MAX
+from txndb.sql.types.search import queries, vectors
+from txndb.sql.types.search.queries import Joined, Lexeme, Query
+
+SIMPLE, ENGLISH = 3748, 13164
+CONFIGURATIONS: Final = {SIMPLE: "simple", ENGLISH: "english"}
+CHARACTERS_MAX: Final = 1024 * 1024
+_STOP_TEXT: Final = """
+a about above after again against all am an and any are as at be because been before being below between both
+but by can did do does doing don down during each few for from further had has have having he her here hers
+herself him himself his how i if in into is it its itself just me more most my myself no nor not now of off on
+once only or other our ours ourselves out over own s same she should so some such t than that the their theirs
+them themselves then there these they this those through to too under until up very was we were what when where
+which while who whom why will with you your yours yourself yourselves
+"""
+_STOP_WORDS: Final = frozenset(_STOP_TEXT.split())
+"""The Snowball project's list for English, as PostgreSQL 15 has it."""
+
+_WORD: Final = r"[0-9]*+\p{Alphabetic}[\p{Alphabetic}\p{M}0-9]*+"
+_LABELS: Final = r"[a-z0-9]++(?:[._-][a-z0-9]++){0,40}"
+_HOST: Final = rf"{_LABELS}\.[a-z]{{2,}}+(?![0-9])(?::[0-9]++)?"
+_NAME: Final = r"[a-z0-9_][a-z0-9_-]*+"
+_STEP: Final = rf"(?:/(?:\.\.?/)*(?:[.~]?{_NAME}|\.\.(?=\s|\Z))|\.{_NAME})"
+_TOKEN: Final = rf"""
+    <(script|style)\b[^<>]*+>.*?(?:</\1>|\Z) | <!--.{{0,2000}}?--> | &(?:[a-z:_][\w:.-]*+|\#[0-9]++|\#x[0-9a-f]++);
+  | <(?:/?[a-z:_][\w:.-]*+(?=[\s>]|/>)|!d|\?x)(?:[a-z0-9=_\#/:.&?%~\s-]|"[^"]*+"|'[^']*+')*+>
+  | [a-z]++://
+  | (?P<plain>[+-]?[0-9]++(?:\.[0-9]++)?e[+-]?[0-9]++ | (?:{_LABELS}|(?=[a-z]*[0-9]){_WORD})@{_HOST})
+  | (?P<host>{_HOST})(?P<path>/[!\#-;=?-\[\]_a-z~]++)?
+  | (?P<plain>[0-9]++(?:\.[0-9]++)++ | [+-](?![0-9]++\.[0-9]++\.[0-9])[0-9]++(?:\.[0-9]++)?)
+  | (?P<plain>(?:[a-z0-9]++(?=/)|(?![0-9]++\.)[a-z0-9]++|(?=/)|(?<![^a-z0-9>])(?:~|\.\.?)(?=/)){_STEP}++)
+  | (?P<joined>{_WORD}(?:-{_WORD})++)(?:-(?=[0-9]))?
+  | (?P<word>{_WORD})
+  | (?P<plain>[0-9]++|(?<![^a-z0-9>])(?:~{_NAME}{_STEP}*+|\.\.(?=\s|\Z)))
+"""
+
+
+@cache
+def _tokens() -> regex.Pattern[str]:
+    return regex.compile(_TOKEN, regex.VERBOSE | regex.DOTALL)
+
+
+def _split(text: str) -> list[regex.Match[str]]:
+    try:
+        return list(_tokens().finditer(text, timeout=2 * MATCH_S_MAX))
+    except TimeoutError:
+        raise sql_error("54001", "the text takes too long to be split into words") from None
+
+
+def configuration(name: str) -> int:
+    """The oid of a name."""
+    for oid, known in CONFIGURATIONS.items():
+        if name.lower().removeprefix("pg_catalog.") in (known, str(oid)):
+            return oid
+    hint = f"There are {' and '.join(CONFIGURATIONS.values())}."
+    raise sql_error("42704", f'text search configuration "{name}" does not exist', hint=hint)
+
+
+@lru_cache(maxsize=32768)
+def _english(word: str) -> str:
+    from snowballstemmer.english_stemmer import EnglishStemmer
+
+    if word in _STOP_WORDS:
+        return ""
+    return word if re.search("[0-9]", word) or len(word) > 1000 else str(EnglishStemmer().stemWord(word))
+
+
+def _lexemes(oid: int, text: str) -> Iterator[str]:
+    """One a position; "" for a stop word. Words with hyphens and URLs come whole, then in parts."""
+    if len(text) > CHARACTERS_MAX:
+        raise sql_error("54000", f"a text to be searched has at most {CHARACTERS_MAX} characters")
+    stem = _english if configuration(str(oid)) == ENGLISH else str
+    for found in _split(lower(text)):
+        made: Iterable[str] = ()
+        if found.lastgroup == "word":
+            made = (stem(found[0]),)
+        elif found["joined"]:
+            made = map(stem, (found["joined"], *found["joined"].split("-")))
+        elif found.lastgroup:
+            made = (found[0], found["host"], found["path"]) if found["path"] else (found[0],)
+        yield from (one for one in made if len(one.encode()) <= vectors.LEXEME_BYTES_MAX)
+
+
+def to_vector(oid: int, *texts: str) -> str:
+    """to_tsvector. No phrase goes from one text into the next."""
+    entries, first = [], 1
+    for text in texts:
+        found = list(_lexemes(oid, text))
+        entries += [(lexeme, {at: 0}) for lexeme, at in zip(found, count(first)) if lexeme]
+        first += len(found) + any(found)
+    return vectors.make(entries, 255)
+
+
+def _phrase(oid: int, given: Lexeme) -> Query:
+    found = [(at, given._replace(text=one)) for at, one in enumerate(_lexemes(oid, given.text)) if one]
+    made: Query = found[0][1] if found else None
+    for (before, _), (at, lexeme) in pairwise(found):
+        made = Joined("<", made, lexeme, at - before)
+    return made
+
+
+def _all(sign: str, parts: Iterable[Query]) -> Query:
+    nothing: Query = None
+    return reduce(lambda left, right: Joined(sign, left, right), parts, nothing)
+
+
+def to_query(oid: int, text: str) -> str:
+    return queries.make(queries.parse(text, lambda lexeme: _phrase(oid, lexeme)))
+
+
+def plain_query(oid: int, text: str) -> str:
+    return queries.make(_all("&", (Lexeme(one) for one in _lexemes(oid, text) if one)))
+
+
+def phrase_query(oid: int, text: str) -> str:
+    return queries.make(_phrase(oid, Lexeme(text)))
+
+
+_SEARCHED: Final = re.compile(r'([\s!&|()<-]*+)(?:"([^"]*+)"?|(:?[^\s!&|()<:"]*+))')
+_OR: Final = re.compile(r"[\s!&|()<]*+or(?=[^\w-]\s*+\S)", re.IGNORECASE)
+
+
+def web_query(oid: int, text: str) -> str:
+    """websearch_to_tsquery: words, "phrases", or, -not. No text is an error."""
+    alternatives: list[list[Query]] = [[]]
+    at = 0
+    while at < len(text) and (found := _SEARCHED.match(text, at)):
+        part, at = _phrase(oid, Lexeme(found[2] or found[3] or "")), found.end()
+        for _ in range(found[1].count("-")):
+            part = Joined("!", None, part)
+        alternatives[-1].append(part)
+        if found := _OR.match(text, at):
+            alternatives.append([])
+            at = found.end()
+    return queries.make(_all("|", (_all("&", parts) for parts in alternatives)))
