@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.pgcatalog.dependencies import PG_PROC, PG_TYPE
@@ -11,6 +11,7 @@ from txndb.sql.catalog.pgcatalog.domains import domain_checks
 from txndb.sql.catalog.pgcatalog.objects import PG_CLASS, PG_CONSTRAINT, check_oid
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.uses import Use
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 
 PG_NAMESPACE: Final = 2615
@@ -76,10 +77,24 @@ def _of_object(context: CatalogContext, oid: int, catalogue: str | None = None) 
     wanted = _CATALOGUES.get(catalogue) if catalogue is not None else None
     if catalogue is not None and wanted is None:
         return None
-    for (classoid, found, number), text in _comments(context.catalog, context.info.database_id):
-        if found == oid and not number and text and wanted in (None, classoid):
-            return text
-    return None
+    by_catalogue = _by_oid(context.catalog, context.info.database_id).get(oid, {})
+    return by_catalogue.get(wanted) if wanted is not None else next(iter(by_catalogue.values()), None)
+
+
+def _by_oid(catalog: Catalog, database_id: int) -> dict[int, dict[int, str]]:
+    """Comments on whole objects, gathered once a catalogue: clients ask for that of each table that they list."""
+    key = ("pgcatalog comments", database_id)
+    kept: Any = catalog.derived.get(key)
+    if kept is None:
+        noted: set[Use] = set()
+        found: dict[int, dict[int, str]] = {}
+        for (classoid, oid, number), text in _comments(catalog.noting(noted), database_id):
+            if text and not number:
+                found.setdefault(oid, {})[classoid] = text
+        kept = catalog.derived[key] = found, noted
+    found, noted = kept
+    catalog.note(noted)
+    return found
 
 
 def _of_column(context: CatalogContext, oid: int, number: int) -> str | None:

@@ -598,9 +598,10 @@ def schemas(view: View) -> list[tuple[int, str, int]]:
 
 def schema_name(view: View, oid: int) -> str:
     """A schema's name."""
-    return next(
-        (name for at, name, _ in schemas(view) if at == oid), "public" if oid == PUBLIC_SCHEMA_ID else ""
-    )
+    stored = view.catalog.by_id(oid)
+    if isinstance(stored, SchemaDesc):
+        return stored.name
+    return next((name for name, at in SCHEMA_OIDS.items() if at == oid), "")
 
 
 def pg_namespace(view: View) -> Iterator[Row]:
