@@ -8,8 +8,8 @@ the others read and write, through whatever indexes there are, and at times chan
 
 The checker is `txndb.checkers.schema`. Besides, an error that only a wrong catalogue explains is a finding of its
 own: an unknown table or column, a unique violation (values are unique), a unique index that was made over duplicates.
-Beside all that there are foreign keys (`txndb.workloads.kin`), indexes built concurrently (`tags`), and functions,
-triggers, types and views (`books`).
+Beside all that there are foreign keys (`txndb.workloads.kin`), indexes built concurrently (`tags`), partitions
+(`shelves`), and functions, triggers, types and views (`books`).
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from txndb.workloads.api import GaveUpError, SqlClient
 from txndb.workloads.books import Books
 from txndb.workloads.forms import Forms
 from txndb.workloads.kin import Kin
+from txndb.workloads.shelves import Shelves
 from txndb.workloads.tags import Tags
 
 KEYS: Final = 6
@@ -71,6 +72,7 @@ class Ddl:
         self._kin = Kin(Random(rng.random()))
         self._tags = Tags(Random(rng.random()))
         self._books = Books(Random(rng.random()))
+        self._shelves = Shelves(Random(rng.random()))
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single(
@@ -87,6 +89,7 @@ class Ddl:
         await self._kin.set_up(client)
         await self._tags.set_up(client)
         await self._books.set_up(client)
+        await self._shelves.set_up(client)
 
     async def operate(self, client: SqlClient) -> None:
         rng = client.rng
@@ -100,7 +103,7 @@ class Ddl:
             await self._write(client)
         if self._forms.rng.random() < _FORMS_SHARE:
             await self._forms.change(client)
-        for beside in (self._kin, self._tags, self._books):
+        for beside in (self._kin, self._tags, self._books, self._shelves):
             draw = beside.rng.random()
             if draw < _BESIDE_SHARE:
                 await beside.change(client)
@@ -113,6 +116,7 @@ class Ddl:
         await self._kin.compare(client)
         await self._tags.compare(client)
         await self._books.compare(client)
+        await self._shelves.compare(client)
 
     def split_statement(self, rng: Random) -> str:
         return f"ALTER TABLE items SPLIT AT VALUES ({rng.randrange(-1, KEYS + 1)})"
@@ -125,6 +129,7 @@ class Ddl:
             + self._kin.problems
             + self._tags.problems
             + self._books.problems
+            + self._shelves.problems
             + (problems if real_time else [p for p in problems if not p.startswith("4:")])
         )
 

@@ -131,3 +131,17 @@ CREATE TABLE mail (address citext UNIQUE DEFAULT 'A@b', others citext[], body te
 CREATE INDEX ON mail USING gin (body gin_trgm_ops);
 CREATE VIEW alike AS SELECT similarity(body, 'word') FROM mail;
 INSERT INTO mail (others, body, free, fee) VALUES ('{X}', 'words', '{[1,3),[5,)}', 1234.5);
+
+CREATE TABLE readings (id serial, at timestamptz, site text, n int CHECK (n > 0), PRIMARY KEY (at, site)) PARTITION BY RANGE (at);
+CREATE TABLE readings_old PARTITION OF readings DEFAULT;
+CREATE TABLE readings_new PARTITION OF readings FOR VALUES FROM ('2024-01-01 00:00+00') TO (MAXVALUE) PARTITION BY HASH (site);
+CREATE TABLE readings_0 PARTITION OF readings_new FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+CREATE TABLE readings_1 PARTITION OF readings_new FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+CREATE INDEX ON readings (n);
+INSERT INTO readings (at, site, n) SELECT make_timestamptz(2021 + i, 2, 1, 0, 0, 0, 'UTC'), 's' || i, i FROM generate_series(1, 9) i;
+CREATE TABLE alarms (at timestamptz, site text, FOREIGN KEY (at, site) REFERENCES readings) PARTITION BY LIST (lower(site));
+CREATE TABLE alarms_few PARTITION OF alarms FOR VALUES IN ('s1', 's5', NULL);
+INSERT INTO alarms SELECT at, site FROM readings WHERE n IN (1, 5);
+CREATE TABLE vehicles (plate text NOT NULL, wheels int DEFAULT 4 CHECK (wheels > 0));
+CREATE TABLE lorries (tons int) INHERITS (vehicles);
+INSERT INTO lorries VALUES ('a', 6, 12);

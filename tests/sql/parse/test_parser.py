@@ -127,7 +127,6 @@ def test_syntax_errors(sql: str, message: str, position: int) -> None:
         ("REASSIGN OWNED BY a TO b", "REASSIGN is not supported yet", 1),
         ("LOAD $$ x $$", "LOAD is not supported yet", 1),
         ("LOAD t", "LOAD is not supported yet", 1),
-        ("CREATE TABLE t (a int) PARTITION BY RANGE (a)", "PARTITION is not supported yet", 24),
         ("COPY t FROM '/etc/passwd'", "COPY with a file or a program on the server is not supported yet", 13),
     ],
 )

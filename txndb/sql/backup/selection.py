@@ -25,6 +25,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.mentions import PUBLIC, SELECT, Namespace
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.exec.ddl.family.links import without_parent
 from txndb.sql.exec.ddl.mentions import kept_texts
 
 
@@ -71,6 +72,8 @@ class Selection:
         self.standing[tables[0].database_id] = into.id
         chosen = {table.id for table in tables}
         for table in tables:
+            for parent_id in sorted({*table.parent_ids} - chosen):
+                table = without_parent(self._source, table, parent_id)
             for key in table.foreign_keys:
                 if key.table_id not in chosen and not skip_foreign_keys:
                     raise sql_error(

@@ -32,7 +32,11 @@ def is_described(target: Target, found: Descriptor) -> bool:
 
 def is_copied(target: Target, table: TableDesc) -> bool:
     """Whether a backup has a table's rows."""
-    return table.id in target.tables if target.tables else is_described(target, table)
+    return (
+        not {table.id, *table.parent_ids}.isdisjoint(target.tables)
+        if target.tables
+        else is_described(target, table)
+    )
 
 
 class Taking:

@@ -65,6 +65,8 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     table's descriptor alone says how rows are stored."""
     floor: int = 0
     """Of the hidden key of a restored table: lower numbers, which nodes may still hold, were given out elsewhere."""
+    local: bool = True
+    """False if the table has it only because a parent does."""
 
 
 INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gin": 2742, "brin": 3580}
@@ -100,6 +102,10 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """Of an inverted one: each column's operator class."""
     valid: bool = True
     """False while it is built concurrently: writers keep it, and nobody relies on it."""
+    lasting_id: int = 0
+    """Of a partitioned table's: the id that it had first. Such an index is valid when every partition has its part."""
+    parent_id: int = 0
+    """Of such a part: the `lasting_id` of the whole."""
 
     @property
     def finds_by_key(self) -> bool:
@@ -115,6 +121,9 @@ class CheckDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     valid: bool = True
     """Whether all rows were tested (NOT VALID: only those that are written)."""
     comment: str = ""
+    no_inherit: bool = False
+    local: bool = True
+    """False if the table has it only because a parent does."""
 
 
 class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -138,6 +147,8 @@ class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """"" when it is not DEFERRABLE, else INITIALLY "i"mmediate or "d"eferred."""
     valid: bool = True
     comment: str = ""
+    parent_id: int = 0
+    """In a partition: the parent's key of which it is a copy."""
 
 
 class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -163,6 +174,37 @@ class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     state: str = "O"
     """Fires at the "O"rigin, at a "R"eplica, "A"lways, or is "D"isabled."""
     comment: str = ""
+    parent_id: int = 0
+    """In a partition: the parent's trigger of which it is a copy."""
+
+
+class KeyPart(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A part of a partition key: SQL text over the table's columns. `column`: its name, if it is just one."""
+
+    expression: str
+    type_oid: int
+    typmod: int = -1
+    column: str = ""
+
+
+class Datum(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A value in a bound, stored as a row of one column; or NULL, MINVALUE or MAXVALUE."""
+
+    stored: bytes = b""
+    word: str = ""
+
+
+class PartitionBound(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The keys that a partition takes: `values`; those from there to below `upper`; those of a hash; or all others."""
+
+    values: tuple[Datum, ...] = ()
+    upper: tuple[Datum, ...] = ()
+    modulus: int = 0
+    remainder: int = 0
+
+    @property
+    def is_default(self) -> bool:
+        return not (self.values or self.modulus)
 
 
 def is_rowid(column: ColumnDesc) -> bool:
@@ -197,11 +239,26 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     """Whether a column has, or had, its row type: only then does a change of it look for others."""
     populated: bool = True
     """False of a materialized view WITH NO DATA: it is not read, for it would seem to be empty."""
+    parent_ids: tuple[int, ...] = ()
+    child_ids: tuple[int, ...] = ()
+    """See `families`."""
+    strategy: str = ""
+    """Of a partitioned table: "range", "list" or "hash"."""
+    partition_key: tuple[KeyPart, ...] = ()
+    bound: PartitionBound | None = None
+    """Of a partition."""
+    referenced_above: bool = False
+    """Of a partition: whether a foreign key refers to a table above it."""
 
     @property
     def index_ids(self) -> list[tuple[int, int]]:
         """Where its data is: its id with that of each index."""
         return [(self.id, index.id) for index in (self.primary, *self.indexes)]
+
+    @property
+    def named_indexes(self) -> tuple[IndexDesc, ...]:
+        """Those that people made."""
+        return (self.primary, *self.indexes) if self.has_primary_key else self.indexes
 
     def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
         """The unique index over exactly these columns, which a foreign key to them needs."""

@@ -13,6 +13,7 @@ from itertools import groupby
 
 from txndb.encoding.keys import prefix_end
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.families import parents_of, reshaper
 from txndb.sql.exec.context import Changed, ExecContext
 from txndb.sql.exec.deferred import Waiting
 from txndb.sql.exec.operators.base import Rows
@@ -41,16 +42,25 @@ async def settle(x: ExecContext) -> None:
 
 
 async def _follow(changed: Changed, x: ExecContext) -> None:
-    table, old, new = changed
+    table, old, new, below = changed
     codec = table_codec(x.catalog, table)
-    if new:
+    if new and not table.strategy:
         for index in codec.secondary:
             if index.index.deferral:
                 await _check_unique(codec, index, old, new, x)
     if old and table.referenced_by and (not new or _is_assigned(keyed_columns(table), old, new)):
         for reference in references_to(x.catalog, table):
             await reference.parents_changed(old, new, x)
-    if new and table.foreign_keys:
+    if (
+        old
+        and table.referenced_above
+        and table.parent_ids != (below,)
+        and (not new or _is_assigned(keyed_columns(table), old, new))
+    ):
+        (parent,) = parents_of(x.catalog, table)
+        reshape = reshaper(table, parent)
+        await _follow(Changed(parent, list(map(reshape, old)), list(map(reshape, new)), below), x)
+    if new and table.foreign_keys and not table.strategy:
         await _check_own(codec, old, new, x)
 
 

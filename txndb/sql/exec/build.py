@@ -18,11 +18,12 @@ from txndb.sql.exec.codegen import (
     row_condition,
     row_tuple,
 )
-from txndb.sql.exec.committed import Chosen
+from txndb.sql.exec.committed import Chosen, KeysOf
 from txndb.sql.exec.digests import Groups, can_digest
 from txndb.sql.exec.digests import Rows as AllRows
 from txndb.sql.exec.operators import base as ops
 from txndb.sql.exec.operators.aggregate import DigestedAggregate, aggregate_operator
+from txndb.sql.exec.operators.append import Append
 from txndb.sql.exec.operators.apply import Apply, KeyedRows
 from txndb.sql.exec.operators.claims import Claims, Target
 from txndb.sql.exec.operators.constantrows import CHUNK_ROWS, LongRows, plain_rows
@@ -68,14 +69,18 @@ class Builder:
         """The operator of a physical node."""
         return _BUILDERS[type(node)](self, node)
 
-    def root(self, node: ph.Physical, target: TableCodec | None = None) -> ops.Operator:
-        """The operator of all that a statement reads. `target`: each row begins with one to be changed there."""
+    def root(
+        self, node: ph.Physical, target: TableCodec | None = None, keys_of: KeysOf | None = None
+    ) -> ops.Operator:
+        """The operator of all that a statement reads. `target`: each row begins with one to be changed there.
+        `keys_of` gives the keys of such rows where they are of several tables."""
         before = self._locking
         built = self.build(node)
         if self._locking == before:
             return built
         alone = self._locking == before + 1
-        return Chosen(built, target.primary.unique_keys if target is not None and alone else None)
+        keys_of = keys_of if target is None else target.primary.unique_keys
+        return Chosen(built, keys_of if alone else None)
 
     # --- leaves
 
@@ -137,6 +142,14 @@ class Builder:
             flags = (Const(BOOL, b.low is not None), Const(BOOL, b.high is not None))
             range_values = row_tuple(_fresh(gen), (b.low or null, b.high or null, *flags))
         return BoundsCode(index, b, values, list_values, range_values)
+
+    def _append(self, node: ph.AppendRows) -> ops.Operator:
+        before = self._locking
+        members = dict(zip(node.member_ids, map(self.build, node.members), strict=True))
+        self._locking = min(self._locking, before + 1)  # they are one relation
+        return Append(
+            members, node.pruning, row_tuple(self.gen(), node.pruning.values if node.pruning else ())
+        )
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
         return VirtualScan(node.table, node.asked, by_oid=node.by_oid)
@@ -295,7 +308,7 @@ class Builder:
     def _claimed(self, node: ph.ClaimedRows) -> ops.Operator:
         wanted = row_tuple(self.gen(), node.limit) if node.limit else None
         targets = [
-            Target(table_codec(self.catalog, table), [node.layout[column.id] for column in columns])
+            Target(self.catalog, table, [node.layout[column.id] for column in columns])
             for table, columns in node.targets
         ]
         return Claims(self.build(node.input), targets, nowait=node.nowait, wanted=wanted)
@@ -384,6 +397,7 @@ def _unknown(_: Builder, node: Any) -> ops.Operator:
 
 _BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
     ph.IndexScan: Builder._scan,
+    ph.AppendRows: Builder._append,
     ph.VirtualRows: Builder._virtual,
     ph.FunctionRows: Builder._function,
     ph.ConstantRows: Builder._constant,

@@ -74,6 +74,8 @@ class Changed(NamedTuple):
     table: TableDesc
     old: list[Any]
     new: list[Any]
+    below: int = 0
+    """Of a partition: the table above it from which on foreign keys are told by another of these."""
 
 
 _NOTHING_DEFERRED = Deferred()

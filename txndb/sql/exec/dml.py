@@ -72,6 +72,10 @@ class Insert:
         """Insert stored rows."""
         if self.constraints.generate is not None:
             rows = await x.map(self.constraints.generate, rows)
+        return await self.insert_complete(rows, x)
+
+    async def insert_complete(self, rows: Rows, x: ExecContext) -> DmlResult:
+        """The same for rows that have what is generated."""
         bad = await self.constraints.first_violation(rows, x)
         if bad is not None:
             rows = rows[: bad[0]]  # these come first, and may fail first

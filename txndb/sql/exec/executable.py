@@ -19,6 +19,8 @@ from txndb.sql.exec.build import Builder
 from txndb.sql.exec.codegen import Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.dml import Delete, DmlResult, Insert, Update
+from txndb.sql.exec.family.batches import FamilyChange, FamilyInsert
+from txndb.sql.exec.family.singly import FamilyChangeSingly, FamilyInsertSingly
 from txndb.sql.exec.frozen import watching
 from txndb.sql.exec.operators.base import Limit, Operator, Rows
 from txndb.sql.exec.rowbyrow import ChangeRowByRow, InsertRowByRow
@@ -44,6 +46,7 @@ from txndb.sql.plan.system_rows import scans_of_one
 
 T = TypeVar("T")
 
+_Change = Insert | Update | Delete | ChangeRowByRow | FamilyChange | FamilyChangeSingly
 SHORT_ROWS: Final = 1000
 
 
@@ -91,7 +94,7 @@ class Executable:
         """Long lists of rows that are not compiled yet; they are at their first use at the latest."""
         root = plan.root
         change = _row_by_row if plan.calls else _change
-        self.operator: Operator | Insert | Update | Delete | ChangeRowByRow
+        self.operator: Operator | _Change
         if isinstance(root, Physical):
             self.operator = builder.root(_compact(root, plan))
         else:
@@ -178,11 +181,19 @@ class Executable:
         yield rows
 
 
-def _row_by_row(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> Insert | ChangeRowByRow:
+def _row_by_row(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> _Change:
+    if root.family is not None:
+        return (
+            FamilyInsertSingly(builder, root)
+            if isinstance(root, InsertPlan)
+            else FamilyChangeSingly(builder, root)
+        )
     return InsertRowByRow(builder, root) if isinstance(root, InsertPlan) else ChangeRowByRow(builder, root)
 
 
-def _change(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> Insert | Update | Delete:
+def _change(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> _Change:
+    if root.family is not None:
+        return FamilyInsert(builder, root) if isinstance(root, InsertPlan) else FamilyChange(builder, root)
     match root:
         case InsertPlan():
             return Insert(builder, root)

@@ -19,6 +19,7 @@ from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, SchemaDesc, TableDesc
+from txndb.sql.catalog.families import children_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.build import Builder
@@ -26,6 +27,8 @@ from txndb.sql.exec.codegen import Codegen, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.deferred import Waiting
 from txndb.sql.exec.dml import Update
+from txndb.sql.exec.family.referenced import stored_key
+from txndb.sql.exec.family.singly import FamilyChangeSingly
 from txndb.sql.exec.operators.base import Rows
 from txndb.sql.exec.program import make_program
 from txndb.sql.exec.rowbyrow import ChangeRowByRow
@@ -45,6 +48,7 @@ KEYS_AT_ONCE: Final = 2048
 _TIE: Final = b"\x00"
 FILTERED_KEYS_MAX: Final = 1024
 Filter = Callable[[Sequence[Any], Any], bytes]
+Setter = Update | ChangeRowByRow | FamilyChangeSingly
 Gone = dict[bytes, Row]
 """Keys that no row has any more, with the rows that had them."""
 
@@ -85,7 +89,7 @@ class Reference:
             forms=self.key.forms,
         )
         self._path, self._depth = self._best_path()
-        self._setters: dict[tuple[str, ...], Update | ChangeRowByRow] = {}
+        self._setters: dict[tuple[str, ...], Setter] = {}
         self._filters: dict[int, Filter | None] = {}
         """What finds rows of the child by the first column of the foreign key, by the number of values."""
 
@@ -116,6 +120,19 @@ class Reference:
             for row in rows
         ]
         return self._encode(converted)
+
+    def place_of(self, key: bytes, row: Row, catalog: Catalog, *, of_child: bool) -> bytes:
+        """Where the row of a key is looked for. A partitioned parent has the ties itself, but not the rows."""
+        table = self.parent.table
+        if not table.strategy:
+            return key
+        values = {}
+        for ours, theirs, convert in zip(self.columns, self.key.columns, self._convert, strict=True):
+            value = row[ours if of_child else theirs]
+            if of_child and ours in self.child.pads:
+                value = value.rstrip(" ")
+            values[table.column_at(theirs).name] = convert(value) if of_child and convert else value
+        return stored_key(catalog, table, values) or key
 
     def refers(self, row: Row) -> bool:
         """Whether a row of the child refers to any; 23503 for MATCH FULL with a part of the key."""
@@ -201,7 +218,7 @@ class Reference:
         elif action == "c" and not new:
             delete = (
                 (await self._begun((), (), x)).change
-                if self.child.table.triggers
+                if self.child.table.triggers or self.child.table.strategy
                 else RowWriter(self.child).delete
             )
             async for rows in self._children(gone, x, Lock.EXCLUSIVE):
@@ -214,7 +231,8 @@ class Reference:
     async def check_gone(self, gone: Gone, x: ExecContext, *, restrict: bool = False) -> None:
         """23503 if a row refers to one of the keys, unless another row has taken it."""
         if not restrict:
-            found = await txn_of(x).get(list(gone), Lock.SHARED)
+            places = [self.place_of(key, row, x.catalog, of_child=False) for key, row in gone.items()]
+            found = await txn_of(x).get(places, Lock.SHARED)
             gone = {key: row for (key, row), value in zip(gone.items(), found, strict=True) if value is None}
         if not gone:
             return
@@ -225,6 +243,10 @@ class Reference:
         self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool = False
     ) -> AsyncIterator[Rows]:
         """The rows that refer to these keys. `one`: one is enough."""
+        if self.child.table.strategy:
+            if rows := await self._in_partitions(gone, x, lock, one=one):
+                yield rows
+            return
         txn, index = txn_of(x), self._path
         if index is None:
             start, end = self.child.primary.start, self.child.primary.end
@@ -255,6 +277,18 @@ class Reference:
                 found += self._that_refer(rows, gone)
             if found:
                 yield found
+
+    async def _in_partitions(self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool) -> Rows:
+        """`_children` as wide rows (`family.members`). All are read before any is changed, for it may move."""
+        table, found = self.child.table, []
+        for part in children_of(x.catalog, table):
+            desc = next(key for key in part.foreign_keys if key.parent_id == self.desc.id)
+            reshape = reshaper(part, table)
+            async for rows in reference_of(x.catalog, part, desc)._children(gone, x, lock, one=one):
+                found += [reshape(row) + (row[-2:] if part.strategy else (part.id, row)) for row in rows]
+                if one:
+                    return found
+        return found
 
     def _program(self, gone: Gone, x: ExecContext) -> bytes:
         """A filter for where the rows are, when all are read: those with one of the first column's values."""
@@ -313,18 +347,14 @@ class Reference:
         if what == "DEFAULT":  # which may be the very key that went
             await self.check_gone(gone, x)
 
-    async def _begun(
-        self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext
-    ) -> Update | ChangeRowByRow:
+    async def _begun(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> Setter:
         """`_setter`, whose statement triggers fire even if no row refers."""
         setter = self._setter(names, values, x)
         if self.child.table.triggers:
             await setter.change([], x)
         return setter
 
-    def _setter(
-        self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext
-    ) -> Update | ChangeRowByRow:
+    def _setter(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> Setter:
         """An UPDATE of the child that sets these columns, or without any a DELETE, to be given the rows."""
         known = (*(type(value).__name__ for value in values), *names)
         made = self._setters.get(known)
@@ -333,7 +363,7 @@ class Reference:
             schema = x.catalog.by_id(table.schema_id)
             assert isinstance(schema, SchemaDesc)
             node = ast.Update(
-                table=ast.Name((schema.name, table.name)),
+                table=ast.Name((schema.name, table.name), only=not table.strategy),
                 alias=None,
                 assignments=tuple(
                     ast.Assignment((name,), value) for name, value in zip(names, values, strict=True)
@@ -344,11 +374,12 @@ class Reference:
             plan = plan_statement(statement, node if names else ast.Delete(node.table, None))
             builder, root = Builder(x.catalog, len(plan.param_types)), plan.root
             assert isinstance(root, UpdatePlan | DeletePlan)
-            made = (
-                Update(builder, root)
-                if isinstance(root, UpdatePlan) and not plan.calls
-                else ChangeRowByRow(builder, root)
-            )
+            if root.family is not None:
+                made = FamilyChangeSingly(builder, root)
+            elif isinstance(root, UpdatePlan) and not plan.calls:
+                made = Update(builder, root)
+            else:
+                made = ChangeRowByRow(builder, root)
             self._setters[known] = made
         return made
 
@@ -389,26 +420,26 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
     for child_id in table.referenced_by:
         child = catalog.by_id(child_id)
         assert isinstance(child, TableDesc)
-        keys = [desc for desc in child.foreign_keys if desc.table_id == table.id]
+        keys = [desc for desc in child.foreign_keys if desc.table_id == table.id and not desc.parent_id]
         found += [reference_of(catalog, child, desc) for desc in keys]
     return sorted(found, key=lambda reference: reference.desc.id)
 
 
-async def _tied(keys: list[bytes], txn: Txn) -> list[bytes | None]:
+async def _tied(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
     """What is at the parents' keys, which stay there as long as the transaction lasts."""
     await txn.get([key + _TIE for key in keys], Lock.SHARED)
     now = txn.glance()
-    found = await now.get(keys)
+    found = await now.get(places)
     if now.timestamp is not None:
         txn.follow(now.timestamp)
     return found
 
 
 async def check_children(
-    references: Sequence[Reference], old: Rows, new: Rows, x: ExecContext, *, locked: bool = False
+    references: Sequence[Reference], old: Rows, new: Rows, x: ExecContext, *, catalog: Catalog | None = None
 ) -> None:
     """23503 for the first of some new rows that refers to none. `old`: what they were; a key that has not changed was
-    tested before. `locked`: the parents are locked themselves, for DDL."""
+    tested before. `catalog`: that of DDL, which locks the parents themselves."""
     wanted: dict[bytes, tuple[int, int, Row]] = {}
     for number, reference in enumerate(references):
         async for piece in in_turns(len(new)):
@@ -425,7 +456,13 @@ async def check_children(
     if not wanted:
         return
     keys, txn = list(wanted), txn_of(x)
-    found = await (txn.get(keys, Lock.SHARED) if locked else _tied(keys, txn))
+    places = keys
+    if any(reference.parent.table.strategy for reference in references):
+        places = [
+            references[at].place_of(key, row, catalog or x.catalog, of_child=True)
+            for key, (_, at, row) in wanted.items()
+        ]
+    found = await (txn.get(places, Lock.SHARED) if catalog else _tied(keys, places, txn))
     missing = [place for place, value in zip(wanted.values(), found, strict=True) if value is None]
     if missing:
         _, number, row = min(missing, key=lambda place: place[:2])

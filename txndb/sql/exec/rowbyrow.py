@@ -10,7 +10,7 @@ the statement has changed itself is left alone; one that its triggers or functio
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, Final
 
 from txndb.errors import SqlError, sql_error
@@ -59,16 +59,21 @@ class Changing:
         since: Frozen,
         events: Sequence[str],
         assigned: Collection[int],
+        *,
+        named: bool = True,
     ) -> None:
         self.target, self.x, self.since = target, x, since
-        self.triggers = {event: Triggers(x, target.codec.table, event, assigned) for event in events}
+        self.triggers = {
+            event: Triggers(x, target.codec.table, event, assigned, named=named) for event in events
+        }
         self._changed = {event: Changed(target.codec.table, [], []) for event in events}
         self._count = 0
         self._returned: Rows = []
-        for triggers in self.triggers.values():
+        for triggers in self.triggers.values() if named else ():
             triggers.begin()
 
-    async def _complete(self, row: Row) -> Row:
+    async def complete(self, row: Row) -> Row:
+        """With what is generated, and tested."""
         constraints = self.target.constraints
         if constraints.generate is not None:
             (row,) = await self.x.call(constraints.generate, [row])
@@ -78,7 +83,7 @@ class Changing:
     async def proposed(self, row: Row) -> Row | None:
         """A new row as it would be stored; None if a trigger says to leave it."""
         made = self.triggers["INSERT"].before(None, row)
-        return None if made is None else await self._complete(made)
+        return None if made is None else await self.complete(made)
 
     async def insert(self, row: Row) -> None:
         """One that was `proposed`."""
@@ -102,14 +107,19 @@ class Changing:
                     hint="Change other rows in an AFTER trigger.",
                 )
 
-    async def change(self, read: Row, new: Row | None) -> None:
-        """Update the row that `read` begins with, or delete it."""
+    async def change(self, read: Row, new: Row | None) -> bool:
+        """Update the row that `read` begins with, or delete it; False if a trigger says to leave it."""
         target, event = self.target, "DELETE" if new is None else "UPDATE"
         old, beside = read[: target.codec.width], read[target.codec.width :]
         row = self.triggers[event].before(old, new)
         if row is None:
-            return
-        new = None if new is None else await self._complete(row)
+            return False
+        await self.write(old, None if new is None else await self.complete(row), beside)
+        return True
+
+    async def write(self, old: Row, new: Row | None, beside: Row = ()) -> None:
+        """What is left of `change` after the BEFORE triggers and `complete`."""
+        target, event = self.target, "DELETE" if new is None else "UPDATE"
         await self._must_be_current(old, event)
         if not target.is_view:
             writer = target.writer
@@ -130,13 +140,17 @@ class Changing:
         if target.returning is not None:
             self._returned.append(target.returning(shown, x.params, x.env))
 
-    def end(self) -> DmlResult:
-        """All rows have had their turn."""
+    def end(self, below: int = 0) -> DmlResult:
+        """All rows have had their turn. `below`: see `Changed`."""
         for triggers in reversed(self.triggers.values()):
             triggers.end()
         if has_aftermath(self.target.codec.table):
             assert self.x.changed is not None  # see `Triggers`
-            self.x.changed += [changed for changed in self._changed.values() if changed.old or changed.new]
+            self.x.changed += [
+                changed._replace(below=below)
+                for changed in self._changed.values()
+                if changed.old or changed.new
+            ]
         return DmlResult(self._count, self._returned)
 
 
@@ -221,22 +235,38 @@ class _Action:
         )
 
 
+EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
+
+
+class RowActions:
+    """All of one UPDATE, DELETE or MERGE."""
+
+    def __init__(self, builder: Builder, plan: UpdatePlan | DeletePlan) -> None:
+        self.merges = isinstance(plan, UpdatePlan) and bool(plan.actions)
+        actions = (
+            (MergeAction("DELETE"),)
+            if isinstance(plan, DeletePlan)
+            else plan.actions or (MergeAction("UPDATE", (), plan.assignments),)
+        )
+        self._actions = [_Action(builder, plan.input, action, plan.table.next_position) for action in actions]
+        self.events = [e for e in EVENTS if any(a.event == e for a in actions)]
+        self.assigned = {p for action in actions if action.event == "UPDATE" for p, _ in action.values}
+
+    def of(self, row: Row, x: ExecContext) -> _Action | None:
+        """What is done with a row, if anything."""
+        found = next((a for a in self._actions if a.applies(row, x.params, x.env)), None)
+        return found if found is not None and found.event else None
+
+
 class ChangeRowByRow:
     """UPDATE, DELETE and MERGE; and the actions of foreign keys."""
 
     def __init__(self, builder: Builder, plan: UpdatePlan | DeletePlan) -> None:
         self.target = ChangedTable(builder, plan)
         codec = self.target.codec
-        self._merges = isinstance(plan, UpdatePlan) and bool(plan.actions)
-        self.input = builder.root(plan.input, None if self._merges or self.target.is_view else codec)
-        actions = (
-            (MergeAction("DELETE"),)
-            if isinstance(plan, DeletePlan)
-            else plan.actions or (MergeAction("UPDATE", (), plan.assignments),)
-        )
-        self._actions = [_Action(builder, plan.input, action, codec.width) for action in actions]
-        self._events = [e for e in ("INSERT", "UPDATE", "DELETE") if any(a.event == e for a in actions)]
-        self._assigned = {p for action in actions if action.event == "UPDATE" for p, _ in action.values}
+        self._actions = RowActions(builder, plan)
+        self.input = builder.root(plan.input, None if self._actions.merges or self.target.is_view else codec)
+        self._events, self._assigned = self._actions.events, self._actions.assigned
 
     async def run(self, x: ExecContext) -> DmlResult:
         """All rows of the input."""
@@ -246,30 +276,39 @@ class ChangeRowByRow:
 
     async def change(self, rows: Rows, x: ExecContext) -> None:
         """Rows that a foreign key has just read."""
-
-        async def work() -> None:
-            with watching(x) as since:
-                await self._take(Changing(self.target, x, since, self._events, self._assigned), rows)
-
-        routines = x.env.routines
-        routines.trigger_depth += 1  # in PostgreSQL the action is a trigger itself
-        try:
-            await routines.entered(x, work, (self.target.codec.table.id,))
-        finally:
-            routines.trigger_depth -= 1
+        await as_action(
+            x,
+            self.target.codec.table.id,
+            lambda since: self._take(Changing(self.target, x, since, self._events, self._assigned), rows),
+        )
 
     async def _take(self, run: Changing, rows: Rows) -> DmlResult:
         x = run.x
         for row in rows:
             await x.give_way(ROW_WORK)
-            action = next((a for a in self._actions if a.applies(row, x.params, x.env)), None)
-            if action is None or not action.event:
+            action = self._actions.of(row, x)
+            if action is None:
                 continue
             if action.event == "INSERT":
                 if (new := await run.proposed(action.make(row, x.params, x.env))) is not None:
                     await run.insert(new)
             elif not run.is_own(row):
                 await run.change(row, action.make(row, x.params, x.env) if action.event == "UPDATE" else None)
-            elif self._merges:
+            elif self._actions.merges:
                 raise affected_twice("MERGE")
         return run.end()
+
+
+async def as_action(x: ExecContext, table_id: int, change: Callable[[Frozen], Awaitable[object]]) -> None:
+    """Run a change that a foreign key makes."""
+
+    async def work() -> None:
+        with watching(x) as since:
+            await change(since)
+
+    routines = x.env.routines
+    routines.trigger_depth += 1  # in PostgreSQL the action is a trigger itself
+    try:
+        await routines.entered(x, work, (table_id,))
+    finally:
+        routines.trigger_depth -= 1

@@ -66,9 +66,19 @@ async def fire_deferred(x: ExecContext, firings: Iterable[Firing]) -> None:
 
 
 class Triggers:
-    """Those of one table for one event, in one run of a statement. `assigned`: the columns that an UPDATE names."""
+    """Those of one table for one event, in one run of a statement. `assigned`: the columns that an UPDATE names.
+    In a family the table that is `named` has the statement's part, and each member that of its `rows`."""
 
-    def __init__(self, x: ExecContext, table: TableDesc, event: str, assigned: Collection[int] = ()) -> None:
+    def __init__(
+        self,
+        x: ExecContext,
+        table: TableDesc,
+        event: str,
+        assigned: Collection[int] = (),
+        *,
+        named: bool = True,
+        rows: bool = True,
+    ) -> None:
         self._routines = x.env.routines
         self._table, self._event = table, event
         if x.changed is None:
@@ -82,11 +92,12 @@ class Triggers:
             for t in table.triggers
             if event in t.events
             and t.state in states
+            and (rows if t.for_each_row else named)
             and (event != "UPDATE" or not t.columns or any(p in assigned for p in t.columns))
         ]
         self.before_rows = [t for t in self._all if t.for_each_row and t.timing != "AFTER"]
         self._after_rows = [t for t in self._all if t.for_each_row and t.timing == "AFTER"]
-        self._keeps_rows = any(t.old_table or t.new_table for t in table.triggers)
+        self._keeps_rows = named and any(t.old_table or t.new_table for t in table.triggers)
         columns = [column for column in table.columns if not column.hidden]
         self._positions = [column.position for column in columns]
         self._made = class_of(as_fields(columns))
@@ -94,10 +105,13 @@ class Triggers:
     def _record(self, row: Row | None) -> Record | None:
         return None if row is None else self._made([row[p] for p in self._positions])
 
+    def _transitions(self) -> tuple[list[Record], list[Record]]:
+        return self._after.transitions.get((self._table.id, self._event)) or ([], [])
+
     def _due(
         self, triggers: Iterable[TriggerDesc], new: Record | None, old: Record | None
     ) -> Iterator[Firing]:
-        rows = self._after.transitions[self._table.id, self._event]
+        rows = self._transitions()
         for trigger in triggers:
             firing = Firing(trigger, self._table, self._event, new, old, *rows)
             if trigger.when is None or self._routines.holds(firing):
@@ -136,9 +150,7 @@ class Triggers:
         if self._after_rows or self._keeps_rows:
             records = self._record(new), self._record(old)
             self._after.rows += self._due(self._after_rows, *records)
-            for rows, record in zip(
-                self._after.transitions[self._table.id, self._event], records, strict=True
-            ):
+            for rows, record in zip(self._transitions(), records, strict=True):
                 if self._keeps_rows and record is not None:
                     rows.append(record)
 

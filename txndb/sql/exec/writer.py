@@ -27,6 +27,7 @@ from txndb.sql.exec.context import Changed, ExecContext
 from txndb.sql.exec.operators.base import Rows
 from txndb.sql.exec.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Bound
+from txndb.sql.plan.physical import PARTITION_CHECK
 from txndb.txn.api import Lock, Txn
 
 Write = tuple[bytes, bytes]
@@ -98,10 +99,11 @@ class Constraints:
         for name, violating in self.checks:
             bad = await x.call(violating, rows)
             if bad:
+                what = "partition constraint" if name == PARTITION_CHECK else f'check constraint "{name}"'
                 table = self.codec.table.name
                 raise sql_error(
                     "23514",
-                    f'new row for relation "{table}" violates check constraint "{name}"',
+                    f'new row for relation "{table}" violates {what}',
                     detail=self._failing(bad[0]),
                     schema="public",
                     table=table,
@@ -151,7 +153,12 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
 
 def has_aftermath(table: TableDesc) -> bool:
     """Whether anything follows from a change of its rows."""
-    return bool(table.foreign_keys or table.referenced_by or any(index.deferral for index in table.indexes))
+    return bool(
+        table.foreign_keys
+        or table.referenced_by
+        or table.referenced_above
+        or any(index.deferral for index in table.indexes)
+    )
 
 
 class RowWriter:

@@ -10,6 +10,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions_expr import unsupported
 from txndb.sql.parse.actions_query import QueryActions, Row
+from txndb.sql.parse.familytree import PartitionBy
 from txndb.sql.parse.tokens import Token
 
 _LIKE_PARTS: Final = frozenset(
@@ -32,6 +33,8 @@ class TableOption(NamedTuple):
     tablespace: str | None = None
     on_commit: Any = ""
     pos: int = 0
+    parents: tuple[ast.Name, ...] = ()
+    partition_by: PartitionBy | None = None
 
 
 class IndexName(NamedTuple):
@@ -141,6 +144,8 @@ class DdlActions(QueryActions):
             next((o.tablespace for o in options if o.tablespace), None),
             likes,
             next((o.on_commit for o in options if o.on_commit), ""),
+            tuple(name for o in options for name in o.parents),
+            next((o.partition_by for o in options if o.partition_by), None),
             pos=pos,
         )
 
@@ -208,9 +213,11 @@ class DdlActions(QueryActions):
         return ast.PrimaryKey(None, pos=pos)
 
     def check(
-        self, pos: int, opening: Token, expr: ast.Expr, closing: Token, _inherit: None
+        self, pos: int, opening: Token, expr: ast.Expr, closing: Token, alone: bool | None
     ) -> ast.Constraint:
-        return ast.Check(None, expr, self.sql[opening.end : closing.start].strip(), pos=pos)
+        return ast.Check(
+            None, expr, self.sql[opening.end : closing.start].strip(), no_inherit=bool(alone), pos=pos
+        )
 
     def column_references(
         self,
@@ -707,8 +714,10 @@ class DdlActions(QueryActions):
     ) -> ast.AlterTable:
         for action in actions:
             renames = isinstance(action, ast.RenameTable | ast.RenameColumn | ast.RenameConstraint)
-            if (renames and len(actions) > 1) or (
-                kind == "INDEX" and not isinstance(action, ast.RenameTable | ast.NoAction)
+            if isinstance(action, ast.Attach) and (action.bound is None) != (kind == "INDEX"):
+                raise self.fail(None)
+            if ((renames or isinstance(action, ast.Attach | ast.Detach)) and len(actions) > 1) or (
+                kind == "INDEX" and not isinstance(action, ast.RenameTable | ast.NoAction | ast.Attach)
             ):
                 raise self.fail(action.pos)
         return ast.AlterTable(table, tuple(actions), bool(if_exists), kind, pos=pos)
@@ -824,12 +833,6 @@ class DdlActions(QueryActions):
         return ast.RenameTable(new.value, pos=pos)
 
     # --- refusals
-
-    def unsupported_partition(self, pos: int, *_: object) -> NoReturn:
-        unsupported("PARTITION is", pos)
-
-    def unsupported_inherits(self, pos: int, *_: object) -> NoReturn:
-        unsupported("INHERITS is", pos)
 
     def unsupported_exclude(self, pos: int, *_: object) -> NoReturn:
         unsupported("EXCLUDE constraints are", pos)

@@ -22,7 +22,7 @@ class Tail(NamedTuple):
     with_ties: bool = False
 
 
-class _Part(ast.Name, frozen=True, eq=False):
+class _Part(ast.Name, frozen=True, eq=False, kw_only=True):
     """A column of INSERT's list of which an element or a field is given."""
 
     target: ast.Expr
@@ -426,7 +426,7 @@ class QueryActions(ExprActions):
         target: ast.Expr = ast.ColumnRef((name,), pos=pos)
         for place in places:
             target = place(target)
-        return _Part((name,), target, pos=pos)
+        return _Part((name,), target=target, pos=pos)
 
     def field_place(self, pos: int, name: str) -> Callable[[ast.Expr], ast.Expr]:
         return lambda base: ast.FieldSelect(base, name, pos=base.pos)

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions_ddl import Attribute, DdlActions, deferral_of
+from txndb.sql.parse.actions_ddl import Attribute, deferral_of
 from txndb.sql.parse.actions_expr import unsupported
+from txndb.sql.parse.actions_families import FamilyActions
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
@@ -53,7 +54,7 @@ def _pairs(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str],
     return tuple((option.name, option.value or "true") for option in options or ())
 
 
-class RoutineActions(DdlActions):
+class RoutineActions(FamilyActions):
     def word_kind(self, pos: int, word: Token) -> str:
         return word.kind
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from typing import Literal as Lit
 
+from txndb.sql.parse.familytree import ForValues, PartitionBy
 from txndb.sql.parse.objecttree import (
     AlterEnum,
     AlterSequence,
@@ -304,6 +305,7 @@ class Check(Constraint, frozen=True, eq=False):
     """`text` is the expression's source text."""
     text: str = ""
     valid: bool = True
+    no_inherit: bool = False
 
 
 class ForeignKey(Constraint, frozen=True, eq=False):
@@ -362,6 +364,9 @@ class CreateTable(Statement, frozen=True, eq=False):
     tablespace: str | None = None
     likes: tuple[LikeTable, ...] = ()
     on_commit: Lit["", "DROP", "DELETE ROWS", "PRESERVE ROWS"] = ""
+    parents: tuple[Name, ...] = ()
+    partition_by: PartitionBy | None = None
+    bound: ForValues | None = None
 
 
 class CreateIndex(Statement, frozen=True, eq=False):
@@ -520,6 +525,24 @@ class RenameConstraint(AlterAction, frozen=True, eq=False):
 
 class RenameTable(AlterAction, frozen=True, eq=False):
     new: str
+
+
+class Attach(AlterAction, frozen=True, eq=False):
+    """ATTACH PARTITION; that of an index has no bound."""
+
+    name: Name
+    bound: ForValues | None
+
+
+class Detach(AlterAction, frozen=True, eq=False):
+    name: Name
+
+
+class Inherit(AlterAction, frozen=True, eq=False):
+    """NO INHERIT unless `on`."""
+
+    parent: Name
+    on: bool
 
 
 class SplitAt(AlterAction, frozen=True, eq=False):

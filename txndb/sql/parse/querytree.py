@@ -43,6 +43,8 @@ class Name(Node, frozen=True, eq=False):
     """A possibly qualified name of a table, index, database, type or sequence: ("s", "t")."""
 
     parts: tuple[str, ...]
+    only: bool = False
+    """Of a table: without its children."""
 
     @property
     def name(self) -> str:

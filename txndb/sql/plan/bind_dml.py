@@ -32,12 +32,13 @@ from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.deparse import deparse, quote_literal
 from txndb.sql.plan.domains import constrained
 from txndb.sql.plan.expr import Bound, Call, Col, Const, MakeArray, columns_of, transform
+from txndb.sql.plan.families import is_stand_in, partition_condition
 from txndb.sql.plan.fields import all_fields
 from txndb.sql.plan.functions import served
 from txndb.sql.plan.inline import all_inlined, inlined
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, ValuesRows
-from txndb.sql.plan.physical import MergeAction
+from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
 from txndb.sql.plan.related import use_children, use_parents
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.subscripts import with_part
@@ -312,7 +313,7 @@ class DmlBinder:
         return tuple(row)
 
     def _conflict(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> Conflict:
-        arbiters = self._arbiters(table, node)
+        arbiters = self._arbiters(self.target.stored, node)
         if node.action == "NOTHING":
             return Conflict(arbiters, False)
         if not arbiters:
@@ -544,21 +545,24 @@ class DmlBinder:
 
     def checks(self, table: TableDesc, columns: tuple[Col, ...]) -> tuple[tuple[str, Bound], ...]:
         """The CHECK constraints over the table's columns."""
-        if not table.checks:
+        if not table.checks and table.bound is None:
             return ()
         exprs = ExprBinder(
             self.st, self._scope(table, columns, table.name), no_rows, clause="check constraints"
         )
-        return tuple(
+        found = [
             (c.name, exprs.bind_condition(parse_expression(c.expression), "CHECK")) for c in table.checks
-        )
+        ]
+        if table.bound is not None:
+            found.append((PARTITION_CHECK, partition_condition(exprs, table)))
+        return tuple(found)
 
     def generated(
         self, table: TableDesc, columns: tuple[Col, ...], assigned: Collection[int] | None = None
     ) -> tuple[tuple[int, Bound], ...]:
         """What the generated columns hold, over the table's columns; those alone that depend on what is assigned."""
         found = [column for column in table.columns if column.generated is not None]
-        if not found:
+        if not found or is_stand_in(table):
             return ()
         exprs = ExprBinder(
             self.st, self._scope(table, columns, table.name), no_rows, clause="column generation expressions"

@@ -8,12 +8,14 @@ from typing import Protocol
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.families import members_of
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.expr import Bound, Call, Col, Const
+from txndb.sql.plan.families import as_family, is_family, levels_of, table_oid
 from txndb.sql.plan.fromfunctions import bind_functions
 from txndb.sql.plan.joins import bind_join, joined, looks_back
 from txndb.sql.plan.kept import parse_expression
@@ -132,12 +134,16 @@ def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
             plan, names = _sequence_row(binder, relation)
         _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
         return plan
-    scan = make_scan(st, relation, alias)
+    scan = named_scan(st, relation, alias, only=item.name.only)
+    relation = scan.table
     visible = [(c.name, col) for c, col in zip(relation.columns, scan.columns, strict=True) if not c.hidden]
     _name_columns(scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias, item.pos)
     for stored, col in zip(relation.columns, scan.columns, strict=True):
         if stored.position == relation.primary.columns[0]:
             scope.marks[alias] = col
+    scope.columns.append(table_oid(relation, scan.columns, alias))
+    if scan.members is not None:
+        scope.marks[alias] = scan.columns[-2]
     return scan if relation.populated else _unpopulated(scan)
 
 
@@ -173,6 +179,20 @@ def _sequence_row(binder: QueryBinder, sequence: SequenceDesc) -> tuple[Logical,
     return Project(columns, ValuesRows((), ((),)), exprs), names
 
 
+def named_scan(st: Statement, table: TableDesc, alias: str, *, only: bool) -> Scan:
+    """The rows that a table's name means."""
+    if not is_family(table, only=only):
+        return make_scan(st, table, alias)
+    scan = make_scan(st, as_family(table), alias)
+    shared, members = {col.name: col for col in scan.columns[:-2]}, []
+    for member in () if only else members_of(st.catalog, table):
+        own = zip(member.columns, make_scan(st, member, "").columns, strict=True)
+        cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
+        members.append(Scan(tuple(cols), member, member.name, expressions=_held(st, member, cols)))
+    levels = levels_of(over_columns(st, scan.table, scan.columns), table)
+    return Scan(scan.columns, scan.table, alias, members=tuple(members), levels=levels)
+
+
 def make_scan(st: Statement, table: TableDesc, alias: str) -> Scan:
     """A scan of a stored table with fresh columns."""
     cols = [
@@ -180,19 +200,25 @@ def make_scan(st: Statement, table: TableDesc, alias: str) -> Scan:
         for c in table.columns
     ]
     for column, col in zip(table.columns, cols, strict=True):
-        st.origins[col.id] = (table.id, column.position + 1)
+        if not column.hidden:
+            st.origins[col.id] = (table.id, column.position + 1)
     held: tuple[tuple[Col, Bound], ...] = ()
     if any(column.hidden and column.generated is not None for column in table.columns):
         held = _held(st, table, cols)
     return Scan(tuple(cols), table, alias, expressions=held)
 
 
-def _held(st: Statement, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Bound], ...]:
-    """What the hidden columns of its indexes hold, over the table's columns."""
+def over_columns(st: Statement, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
+    """What binds kept expressions over a scan of the table."""
     scope = Scope()
     visible = [(c.name, col) for c, col in zip(table.columns, cols, strict=True) if not c.hidden]
     scope.add_table(table.name, [name for name, _ in visible], [col for _, col in visible])
-    binder = ExprBinder(st, scope, _no_rows, clause="index expressions")
+    return ExprBinder(st, scope, _no_rows, clause="index expressions")
+
+
+def _held(st: Statement, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Bound], ...]:
+    """What the hidden columns of its indexes hold, over the table's columns."""
+    binder = over_columns(st, table, cols)
     return tuple(
         (col, binder.bind(parse_expression(column.generated)))
         for column, col in zip(table.columns, cols, strict=True)

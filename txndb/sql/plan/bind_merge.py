@@ -10,6 +10,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.bind_dml import BoundDml, DmlBinder
 from txndb.sql.plan.bind_from import bind_from
 from txndb.sql.plan.expr import Bound, Col, IsTest
+from txndb.sql.plan.families import is_stand_in
 from txndb.sql.plan.logical import Join, JoinKind
 from txndb.sql.plan.physical import MergeAction
 from txndb.sql.plan.related import use_children, use_parents
@@ -34,6 +35,8 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
     on = binder.condition(node.on, queries.exprs(both, "JOIN conditions"), "JOIN/ON")
     kind: JoinKind = "INNER" if all(when.matched for when in node.whens) else "LEFT"
     key = rows.columns[table.columns.index(table.column_at(table.primary.columns[0]))]
+    if is_stand_in(table):
+        key = rows.columns[-2]
     actions = tuple(_action(binder, when, both if when.matched else source, own, key) for when in node.whens)
     use_parents(st.catalog, table)
     use_children(st.catalog, table)

@@ -636,7 +636,8 @@ def _claims(plan: Logical, names: set[str]) -> Iterator[tuple[TableDesc, tuple[C
     if isinstance(plan, Scan):
         if not names or plan.alias in names:
             columns = dict(zip((c.position for c in plan.table.columns), plan.columns, strict=True))
-            yield plan.table, tuple(columns[position] for position in plan.table.primary.columns)
+            key = tuple(columns[position] for position in plan.table.primary.columns)
+            yield plan.table, key if plan.members is None else plan.columns[-2:]
         return
     if isinstance(plan, Join) and plan.kind != "INNER":
         inner = {"LEFT": (plan.left,), "RIGHT": (plan.right,)}.get(plan.kind, ())

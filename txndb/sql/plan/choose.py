@@ -20,9 +20,11 @@ from txndb.sql.plan.access import (
     comparable_as_stored,
     strip_widening,
 )
+from txndb.sql.plan.appending import append_members
 from txndb.sql.plan.decorrelate import decorrelated
 from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, is_volatile, walk
 from txndb.sql.plan.physical import (
+    AppendRows,
     ApplyRows,
     ClaimedRows,
     ConstantRows,
@@ -71,7 +73,9 @@ def choose(node: lo.Logical, want: Want = NOTHING) -> Physical:
     """The physical plan of a logical one."""
     match node:
         case lo.Scan():
-            return choose_path(node, want.order, limited=want.limited)
+            return (choose_path if node.members is None else append_members)(
+                node, want.order, limited=want.limited
+            )
         case lo.VirtualScan():
             return VirtualRows(
                 layout=slots(node.columns), width=len(node.columns), rows=100.0, table=node.table
@@ -246,7 +250,8 @@ def _sort(node: lo.Sort, want: Want) -> Physical:
         below = choose(node.input, Want(wanted, want.limited))
         if satisfies(below, wanted):
             return below
-    below = choose(node.input)
+    if wanted is None or not want.limited or not _members_satisfy(below, wanted):
+        below = choose(node.input)
     return SortRows(
         layout=below.layout,
         width=below.width,
@@ -257,6 +262,13 @@ def _sort(node: lo.Sort, want: Want) -> Physical:
         input=below,
         items=node.items,
     )
+
+
+def _members_satisfy(below: Physical, wanted: Wanted) -> bool:
+    """Whether the rows are a family's, and those of each member come in the wanted order."""
+    if isinstance(below, ProjectRows):
+        return _members_satisfy(below.input, wanted)
+    return isinstance(below, AppendRows) and all(satisfies(member, wanted) for member in below.members)
 
 
 def _limit(node: lo.Limit, want: Want) -> Physical:
@@ -286,6 +298,10 @@ def _limited(below: Physical, node: lo.Limit) -> Physical:
 def push_limit(node: Physical, bounds: tuple[Bound, ...]) -> Physical:
     """Tell scans and sorts that only the first so many rows are wanted."""
     match node:
+        case SortRows() if node.ordering and _members_satisfy(node.input, node.ordering):
+            return msgspec.structs.replace(node, limit=bounds, input=push_limit(node.input, bounds))
+        case AppendRows():
+            return msgspec.structs.replace(node, members=tuple(push_limit(m, bounds) for m in node.members))
         case IndexScan() | SortRows() | ClaimedRows():
             return msgspec.structs.replace(node, limit=bounds)
         case ProjectRows():
@@ -350,7 +366,7 @@ def _window(node: lo.Window) -> Physical:
 
 
 def _cheap_order(node: lo.Logical) -> bool:
-    return isinstance(node, lo.Scan)
+    return isinstance(node, lo.Scan) and node.members is None
 
 
 def _grouped(below: Physical, wanted: Wanted) -> bool:
@@ -549,7 +565,7 @@ def _lookup(
     node: lo.Join, left: Physical, right: Physical, pairs: list[tuple[Bound, Bound]], rest: list[Bound]
 ) -> Physical | None:
     """A lookup join, where the right is a table with an index on join columns and reading it whole costs more."""
-    if not isinstance(node.right, lo.Scan) or not pairs:
+    if not isinstance(node.right, lo.Scan) or node.right.members is not None or not pairs:
         return None
     scan = node.right
     by_id = {c.id: c for c in scan.columns}

@@ -195,6 +195,8 @@ def _describe(node: ph.Physical) -> tuple[str, list[str]]:
             return "Limit", []
         case ph.DistinctRows():
             return "Distinct", []
+        case ph.AppendRows():
+            return f"Append on {node.table.name}", ["Partitions: pruned when it runs"] * bool(node.pruning)
         case ph.SetOperation():
             return f"{node.op.title()}{' All' if node.all else ''}", []
         case ph.ApplyRows():

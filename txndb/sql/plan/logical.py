@@ -9,6 +9,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from txndb.sql.catalog.bounds import Division
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.plan.expr import Aggregate, Bound, Col, WindowCall, is_volatile
@@ -30,6 +31,14 @@ class Logical(msgspec.Struct, frozen=True, eq=False):
         return self
 
 
+class Level(msgspec.Struct, frozen=True, eq=False):
+    """A partitioned table, with its key over the columns of a scan."""
+
+    table: TableDesc
+    division: Division
+    key: tuple[Bound, ...]
+
+
 class Scan(Logical, frozen=True, eq=False):
     """Rows of a table: `columns[i]` is the table's i-th live column. `filters` are over its columns only."""
 
@@ -42,6 +51,9 @@ class Scan(Logical, frozen=True, eq=False):
     """0 as the view locks, 2 for the rows chosen by FOR UPDATE, UPDATE, DELETE."""
     expressions: tuple[tuple[Col, Bound], ...] = ()
     """What the hidden columns of indexes hold: expressions, and the conditions of partial ones."""
+    members: tuple[Scan, ...] | None = None
+    """Of a family, for which `table` stands in (`families`). Columns of one name have one id."""
+    levels: dict[int, Level] = {}
 
 
 class VirtualScan(Logical, frozen=True, eq=False):

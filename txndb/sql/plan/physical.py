@@ -6,14 +6,14 @@ they are, so that most operators copy nothing.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.plan.expr import Aggregate, Bound, Col, WindowCall
-from txndb.sql.plan.logical import ApplyKind, JoinKind, SortItem
+from txndb.sql.plan.logical import ApplyKind, JoinKind, Level, SortItem
 
 
 class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -87,6 +87,18 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """Of a scan of the whole table: where to find the rows that may pass, instead."""
     wants_constants: bool = False
     """Another index may be better if lifted literals are constants."""
+
+
+class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
+    """Rows of a family's members; with a `pruning.Pruning`, of those that it names."""
+
+    table: TableDesc
+    members: tuple[Physical, ...]
+    member_ids: tuple[int, ...]
+    pruning: Any = None
+
+    def inputs(self) -> tuple[Physical, ...]:
+        return self.members
 
 
 class VirtualRows(Physical, frozen=True, eq=False, kw_only=True):
@@ -329,6 +341,20 @@ class ConflictClause(msgspec.Struct, frozen=True):
     layout: dict[int, int] = {}
 
 
+PARTITION_CHECK: Final = ""
+"""Among the checks of a partition: the name of that of its bounds."""
+
+
+class FamilyPlan(msgspec.Struct, frozen=True, eq=False):
+    """Of a change whose table is a stand-in for this one. `condition`: its own bounds, if it is a partition."""
+
+    table: TableDesc
+    levels: dict[int, Level]
+    condition: Bound
+    members: dict[int, InsertPlan]
+    """What writing to each needs; they have no source."""
+
+
 class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """INSERT: the source's rows are complete stored rows. `layout` is the table's columns' (slot = position)."""
 
@@ -342,6 +368,9 @@ class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     views: tuple[tuple[str, Bound], ...] = ()
     """The conditions of views WITH CHECK OPTION, over the stored row."""
     returning: tuple[Bound, ...] | None = None
+    family: FamilyPlan | None = None
+    from_family: tuple[Bound, ...] = ()
+    """Of a member: its new row, over the stand-in's."""
 
 
 class MergeAction(msgspec.Struct, frozen=True):
@@ -365,6 +394,7 @@ class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     checks: tuple[tuple[str, Bound], ...] = ()
     generated: tuple[tuple[int, Bound], ...] = ()
     returning: tuple[Bound, ...] | None = None
+    family: FamilyPlan | None = None
 
 
 class DeletePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -374,6 +404,7 @@ class DeletePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     input: Physical
     layout: dict[int, int]
     returning: tuple[Bound, ...] | None = None
+    family: FamilyPlan | None = None
 
 
 Root = Physical | InsertPlan | UpdatePlan | DeletePlan

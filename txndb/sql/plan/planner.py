@@ -15,11 +15,13 @@ from txndb.sql.parse.routinetree import CallProcedure
 from txndb.sql.plan.bind_dml import BoundDml, DmlBinder, no_rows
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.bind_from import bind_common, plan_change
+from txndb.sql.plan.bind_members import bind_members
 from txndb.sql.plan.bind_merge import bind_merge
 from txndb.sql.plan.bind_query import QueryBinder
 from txndb.sql.plan.calls import bind_routine
 from txndb.sql.plan.choose import choose, compact
 from txndb.sql.plan.expr import Bound, Call, Col, Const
+from txndb.sql.plan.families import is_stand_in
 from txndb.sql.plan.logical import Logical, Scan
 from txndb.sql.plan.physical import (
     ClaimedRows,
@@ -70,7 +72,12 @@ def plan_statement(st: Statement, node: ast.Statement) -> Plan:
         raise sql_error("42P18", f"could not determine data type of parameter ${number}")
     types = tuple(t if t is not None else TEXT for t in st.param_types)
     roots = (plan.root, *(change for _, change in plan.changes))
-    targets = [root.table.id for root in roots if not isinstance(root, Physical)]
+    targets = [
+        one
+        for root in roots
+        if not isinstance(root, Physical)
+        for one in (root.family.members if root.family else (root.table.id,))
+    ]
     return msgspec.structs.replace(
         plan,
         calls=st.calls or len(set(targets)) < len(targets),  # two changes may meet in a row
@@ -216,6 +223,8 @@ def _plan_dml(st: Statement, bound: BoundDml) -> Plan:
             )
         else:
             root = DeletePlan(table=bound.table, input=physical, layout=layout, returning=bound.returning)
+    if is_stand_in(bound.table):
+        root = msgspec.structs.replace(root, family=bind_members(st, bound))
     output = None
     if bound.returning is not None:
         output = output_columns(st, list(bound.names), bound.returning)

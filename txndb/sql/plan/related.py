@@ -7,6 +7,7 @@ to; DDL on other tables, related or not, does not concern it.
 from __future__ import annotations
 
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.families import family_of, parents_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
 
 
@@ -25,7 +26,12 @@ def use_parents(catalog: Catalog, table: TableDesc, changed: frozenset[int] | No
     """Rows come, or these of their columns change: the rows that they refer to are looked for."""
     for key in table.foreign_keys:
         if changed is None or changed & {*tested_columns(table, key)}:
-            catalog.by_id(key.table_id)
+            _use_partitions(catalog, table_of(catalog, key.table_id))
+
+
+def _use_partitions(catalog: Catalog, table: TableDesc) -> None:
+    if table.strategy:
+        family_of(catalog, table)
 
 
 def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | None = None) -> None:
@@ -36,6 +42,10 @@ def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | N
     left = [table]
     while left:
         parent = left.pop()
+        if parent.referenced_by:
+            _use_partitions(catalog, parent)
+        if parent.referenced_above:
+            left += parents_of(catalog, parent)
         for child_id in parent.referenced_by:
             child = catalog.by_id(child_id)
             if not isinstance(child, TableDesc) or child.id in seen:

@@ -17,9 +17,10 @@ from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, View
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan import functions as fns
-from txndb.sql.plan.bind_from import make_scan
+from txndb.sql.plan.bind_from import make_scan, named_scan
 from txndb.sql.plan.bind_query import QueryBinder
 from txndb.sql.plan.expr import Bound, Col, Const
+from txndb.sql.plan.families import as_family, is_family, table_oid
 from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Filter, Logical, Project
 from txndb.sql.plan.overloads import visible_functions
@@ -52,7 +53,8 @@ class ChangeTarget:
         while isinstance(found, ViewDesc) and not has_instead(found, event):
             self.views.append(found)
             with inside_view(st, found):
-                found = st.find_relation(self._only_relation(found).name)
+                name = self._only_relation(found).name
+                found = st.find_relation(name)
         self.instead = found if isinstance(found, ViewDesc) else None
         if isinstance(found, ViewDesc):
             self.table = view_as_table(found)
@@ -63,6 +65,9 @@ class ChangeTarget:
         else:
             raise self._refused(self.views[-1])
         st.calls |= bool(self.table.triggers)
+        self.stored, self._only = self.table, name.only or event == "INSERT"
+        if is_family(self.table, only=self._only):
+            self.table = as_family(self.table)
         self.defaults: dict[int, str] = {}
         """Those that views give to the table's columns, by position."""
         self.columns: dict[str, ColumnDesc | None] = {c.name: c for c in self.table.columns if not c.hidden}
@@ -82,9 +87,13 @@ class ChangeTarget:
 
     def _map_columns(self, depth: int) -> None:
         view, cols = self.views[depth], make_scan(self._st, self.table, "").columns
-        stored = {col.id: column for col, column in zip(cols, self.table.columns, strict=True)}
+        stored = {
+            col.id: column for col, column in zip(cols, self.table.columns, strict=True) if not column.hidden
+        }
         shown = self.seen(cols, depth).columns
-        self.columns = {name: stored[value.id] if isinstance(value, Col) else None for name, value in shown}
+        self.columns = {
+            name: stored.get(value.id) if isinstance(value, Col) else None for name, value in shown
+        }
         if self._event != "DELETE" and not any(self.columns.values()):
             raise self._refused(view)
         for own, column in zip(view.columns, self.columns.values(), strict=True):
@@ -114,6 +123,8 @@ class ChangeTarget:
             select = cast(ast.Select, query_of_view(view.query).body)
             source = cast(ast.TableRef, select.from_[0])
             exprs = self._queries.exprs(_scope(source.alias or ast.Alias(source.name.name), columns), "")
+            if at == len(self.views) - 1 and self.instead is None:
+                exprs.scope.columns.append(table_oid(self.table, cols, exprs.scope.tables[0]))
             with inside_view(self._st, view):
                 values = [inlined(self._st, exprs.applies, exprs.bind_known(t.expr)) for t in select.targets]
                 if select.where is not None:
@@ -125,11 +136,14 @@ class ChangeTarget:
 
     def scope(self, cols: Sequence[Col], alias: str) -> Scope:
         """The names that the statement has for a row."""
-        return _scope(ast.Alias(alias), self.seen(cols).columns)
+        scope = _scope(ast.Alias(alias), self.seen(cols).columns)
+        if not self.views and self.instead is None and alias != "excluded":
+            scope.columns.append(table_oid(self.table, cols, alias))
+        return scope
 
     def rows(self, alias: str) -> Logical:
         """Those that UPDATE and DELETE choose from, with a column for each of the table's."""
-        plan: Logical = replace(make_scan(self._st, self.table, alias), lock=2)
+        plan: Logical = replace(named_scan(self._st, self.stored, alias, only=self._only), lock=2)
         if self.instead is not None:
             below = bind_view(self._queries, self.instead)
             plan = Project(plan.columns, below, (*below.columns, Const(INT4, 0)))

@@ -2,7 +2,7 @@
 
 Each gets the session's `CatalogContext` first. Roles are superusers, so that a privilege on an object that exists is
 always held. Sizes are unknown here, for data is spread over ranges: NULL, never a guess. There are no comments,
-rules or partitions to describe: NULL.
+rules to describe: NULL.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ from txndb.sql.catalog.names import CatalogNames, quote_identifier, stored_type_
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, type_names
 from txndb.sql.catalog.pgcatalog.comments import comment_functions
 from txndb.sql.catalog.pgcatalog.domains import domain_checks
+from txndb.sql.catalog.pgcatalog.families import bound_definition, family_functions
 from txndb.sql.catalog.pgcatalog.objects import (
+    BOUND_OF,
     SCHEMA_OIDS,
     check_definition,
     check_oid,
@@ -222,8 +224,10 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
     return f"{quote_identifier(schema)}.{quote_identifier(name)}"
 
 
-def _text_itself(context: CatalogContext, expression: str, relation: int, pretty: bool = False) -> str:
-    expression = shown(context, expression)
+def _text_itself(env: Any, expression: str, relation: int, pretty: bool = False) -> str | None:
+    if expression.startswith(BOUND_OF) and (oid := expression.removeprefix(BOUND_OF)).isdecimal():
+        return bound_definition(env, int(oid))
+    expression = shown(env.session, expression)
     return without_parentheses(expression) if pretty else expression
 
 
@@ -390,8 +394,8 @@ def _described() -> Rows:
     f = CatalogFunction
     yield f("format_type", (_OID, _INT4), _TEXT, _format_type, strict=False)
     yield f("pg_get_userbyid", (_OID,), _NAME, _role_name)
-    yield f("pg_get_expr", (_TEXT, _OID), _TEXT, _text_itself)
-    yield f("pg_get_expr", (_TEXT, _OID, _BOOL), _TEXT, _text_itself)
+    yield f("pg_get_expr", (_TEXT, _OID), _TEXT, _text_itself, with_env=True)
+    yield f("pg_get_expr", (_TEXT, _OID, _BOOL), _TEXT, _text_itself, with_env=True)
     yield f("pg_get_indexdef", (_OID,), _TEXT, _index_definition)
     yield f("pg_get_indexdef", (_OID, _INT4, _BOOL), _TEXT, _index_part)
     yield f("pg_get_constraintdef", (_OID,), _TEXT, _constraint)
@@ -401,9 +405,9 @@ def _described() -> Rows:
         yield f("pg_get_viewdef", (_ANY, *more), _TEXT, _view_definition)
         yield f("pg_get_triggerdef", (_OID, *more), _TEXT, trigger_definition)
         yield f("pg_get_ruledef", (_ANY, *more), _TEXT, _nothing)
-    for name in ("pg_get_partkeydef", "pg_get_statisticsobjdef_columns", "pg_get_functiondef"):
+    for name in ("pg_get_statisticsobjdef_columns", "pg_get_functiondef"):
         yield f(name, (_OID,), _TEXT, _nothing)
-    for name in ("pg_get_function_sqlbody", "pg_get_partition_constraintdef", "pg_get_statisticsobjdef"):
+    for name in ("pg_get_function_sqlbody", "pg_get_statisticsobjdef"):
         yield f(name, (_OID,), _TEXT, _nothing)
     yield from comment_functions()
     yield f("pg_relation_is_publishable", (_REGCLASS,), _BOOL, _publishable)
@@ -531,11 +535,9 @@ def keyword_categories() -> list[tuple[str, str]]:
 def _sets() -> Rows:
     """Functions that return sets."""
     c = VirtualColumn
-    relid = (c("relid", _REGCLASS),)
     options = (c("option_name", _TEXT), c("option_value", _TEXT))
     words = (c("word", _TEXT), c("catcode", 18), c("barelabel", _BOOL), c("catdesc", _TEXT))
     acl = (c("grantor", _OID), c("grantee", _OID), c("privilege_type", _TEXT), c("is_grantable", _BOOL))
-    yield CatalogFunction("pg_partition_ancestors", (_REGCLASS,), 2249, _constant([]), columns=relid)
     yield CatalogFunction("pg_options_to_table", (1009,), 2249, _options, columns=options)
     yield CatalogFunction("aclexplode", (1034,), 2249, _constant([]), columns=acl)
     yield CatalogFunction("pg_get_keywords", (), 2249, _keywords, columns=words)
@@ -545,7 +547,7 @@ def _sets() -> Rows:
 
 def catalog_functions() -> list[CatalogFunction]:
     """All but those that describe functions."""
-    return [*_described(), *_of_session(), *privilege_functions(), *_sizes(), *_sets()]
+    return [*_described(), *_of_session(), *privilege_functions(), *_sizes(), *_sets(), *family_functions()]
 
 
 def function_functions(builtins: Builtins) -> list[CatalogFunction]:

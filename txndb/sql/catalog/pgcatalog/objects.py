@@ -26,6 +26,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.families import check_givers, column_givers, index_above
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
 from txndb.sql.catalog.pgcatalog.builtin import (
@@ -43,6 +44,8 @@ from txndb.sql.types.core import ROW_TYPES, USER_TYPES, format_type, type_by_oid
 PG_CLASS: Final = 1259
 PG_ATTRDEF: Final = 2604
 PG_CONSTRAINT: Final = 2606
+BOUND_OF: Final = "bound of "
+"""With its id, a partition's `relpartbound`: pg_get_expr writes it out."""
 HEAP: Final = 2
 UTF8: Final = 6
 LOCALE: Final = "C.UTF-8"
@@ -110,8 +113,8 @@ def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, A
         "relname": name,
         "relnamespace": schema_id,
         "relowner": ROOT_ROLE_ID,
-        "relfilenode": oid,
-        "reltype": ROW_TYPES + 2 * oid if kind in "rmvc" and oid >= FIRST_USER_ID else 0,
+        "relfilenode": 0 if kind in "pI" else oid,
+        "reltype": ROW_TYPES + 2 * oid if kind in "rpmvc" and oid >= FIRST_USER_ID else 0,
         "reltuples": -1.0,
         "relpersistence": "p",
         "relkind": kind,
@@ -137,9 +140,14 @@ def pg_class(view: View) -> Iterator[Row]:
         }
     for table in view.catalog.tables(view.info.database_id):
         yield {
-            **_stored_class(table.id, table.name, table.schema_id, "m" if table.query else "r"),
+            **_stored_class(
+                table.id, table.name, table.schema_id, "m" if table.query else "p" if table.strategy else "r"
+            ),
+            "relhassubclass": bool(table.child_ids),
+            "relispartition": table.bound is not None,
+            "relpartbound": table.bound and f"{BOUND_OF}{table.id}",
             "relpersistence": "t" if is_temporary(view, table) else "p",
-            "relam": HEAP,
+            "relam": 0 if table.strategy else HEAP,
             "relnatts": _attribute_count(table),
             "relhasindex": table.has_primary_key or bool(table.indexes),
             "relhastriggers": bool(table.foreign_keys or table.referenced_by or table.triggers),
@@ -150,7 +158,9 @@ def pg_class(view: View) -> Iterator[Row]:
         }
         for index, _ in indexes_of(table):
             yield {
-                **_stored_class(index.id, index.name, table.schema_id, "i"),
+                **_stored_class(index.id, index.name, table.schema_id, "I" if table.strategy else "i"),
+                "relhassubclass": bool(table.strategy and table.child_ids),
+                "relispartition": bool(index.parent_id),
                 "relam": INDEX_METHODS[index.method],
                 "relnatts": len(index.columns),
             }
@@ -241,6 +251,8 @@ def pg_attribute(view: View) -> Iterator[Row]:
                     **row,
                     "attnotnull": column.not_null,
                     "atthasdef": has_default,
+                    "attislocal": column.local,
+                    "attinhcount": len(column_givers(view.catalog, table, column.name)),
                     "attidentity": column.identity,
                     "attgenerated": "" if column.generated is None else "s",
                     "atthasmissing": column.missing is not None,
@@ -364,7 +376,7 @@ def index_definition(table: TableDesc, index: IndexDesc, schema: str, sees_publi
         where = table.column_at(index.where).generated or ""
         distinct += f" WHERE {where if where.isidentifier() else parenthesised(where)}"
     prefix = f"{quote_identifier(schema)}." if schema else ""
-    on = prefix + quote_identifier(table.name)
+    on = "ONLY " * bool(table.strategy) + prefix + quote_identifier(table.name)
     return (
         f"CREATE {unique}INDEX {quote_identifier(index.name)} ON {on} USING {index.method} ({keys}){distinct}"
     )
@@ -391,7 +403,22 @@ def index_column(table: TableDesc, index: IndexDesc, at: int) -> str:
     column = table.column_at((*index.columns, *index.include)[at])
     if column.generated is None or not column.hidden:
         return quote_identifier(column.name)
-    return column.generated if _CALL.match(column.generated) else f"({column.generated})"
+    return as_element(column.generated)
+
+
+def as_element(expression: str) -> str:
+    """An expression as a part of an index or of a partition key."""
+    return expression if _CALL.match(expression) else f"({expression})"
+
+
+def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Any]:
+    """For a key of either kind."""
+    return {
+        "conparentid": parent_id,
+        "conislocal": not parent_id,
+        "coninhcount": int(bool(parent_id)),
+        "connoinherit": not (parent_id or table.strategy),
+    }
 
 
 def pg_constraint(view: View) -> Iterator[Row]:
@@ -408,13 +435,14 @@ def pg_constraint(view: View) -> Iterator[Row]:
         }
         for index, primary in indexes_of(table):
             if primary or index.constraint:
+                above = index_above(view.catalog, table, index)
                 yield {
                     **shared,
                     "oid": index.id,
                     "conname": index.name,
                     "contype": "p" if primary else "u",
                     "conindid": index.id,
-                    "connoinherit": True,
+                    **_copy_of(above.id if above and above.constraint else 0, table),
                     "condeferrable": bool(index.deferral),
                     "condeferred": index.deferral == "d",
                     "conkey": [p + 1 for p in index.columns],
@@ -427,10 +455,13 @@ def pg_constraint(view: View) -> Iterator[Row]:
                 "contype": "c",
                 "convalidated": check.valid,
                 "conkey": check_columns(table, check.expression),
+                "conislocal": check.local,
+                "connoinherit": check.no_inherit,
+                "coninhcount": len(check_givers(view.catalog, table, check.name)),
                 "conbin": check.expression,
             }
         for key in table.foreign_keys:
-            yield {**shared, **_foreign_key(view, key)}
+            yield {**shared, **_foreign_key(view, key), **_copy_of(key.parent_id, table)}
 
 
 def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Any]:
@@ -448,7 +479,6 @@ def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Any]:
         "confupdtype": key.on_update,
         "confdeltype": key.on_delete,
         "confmatchtype": key.match,
-        "connoinherit": True,
         "conkey": [p + 1 for p in key.columns],
         "confkey": [p + 1 for p in key.referenced],
         "conpfeqop": [_equality(parent, p) for p in key.referenced],
@@ -505,14 +535,20 @@ def constraint_definition(
             return f"{kind} ({keys}){_DEFERRAL[index.deferral]}"
     for place, check in enumerate(table.checks):
         if check_oid(table, place) == oid:
-            return check_definition(check.expression, valid=check.valid, pretty=pretty)
+            return check_definition(
+                check.expression, valid=check.valid, pretty=pretty, alone=check.no_inherit
+            )
     return None
 
 
-def check_definition(expression: str, *, valid: bool, pretty: bool) -> str:
+def check_definition(expression: str, *, valid: bool, pretty: bool, alone: bool = False) -> str:
     """A CHECK as pg_get_constraintdef spells it."""
     expression = parenthesised(expression)
-    return (f"CHECK {expression}" if pretty else f"CHECK ({expression})") + " NOT VALID" * (not valid)
+    return (
+        (f"CHECK {expression}" if pretty else f"CHECK ({expression})")
+        + " NO INHERIT" * alone
+        + " NOT VALID" * (not valid)
+    )
 
 
 def parenthesised(expression: str) -> str:
@@ -548,6 +584,8 @@ def parts_of_tables(view: View) -> Iterator[Row]:
         for place, check in enumerate(table.checks):
             for number in check_columns(table, check.expression):
                 yield depends((PG_CONSTRAINT, check_oid(table, place)), (PG_CLASS, table.id, number), "a")
+        for parent_id in table.parent_ids:
+            yield depends((PG_CLASS, table.id), (PG_CLASS, parent_id, 0), "a" if table.bound else "n")
         for reference in table.foreign_keys:
             for position in reference.columns:
                 yield depends((PG_CONSTRAINT, reference.id), (PG_CLASS, table.id, position + 1), "a")

@@ -43,6 +43,7 @@ def pg_trigger(view: View) -> Iterator[Row]:
         yield {
             "oid": t.id,
             "tgrelid": owner.id,
+            "tgparentid": t.parent_id,
             "tgname": t.name,
             "tgfoid": t.function_id,
             "tgtype": t.for_each_row + sum(_BITS[word] for word in (t.timing, *t.events)),

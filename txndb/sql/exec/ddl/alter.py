@@ -9,11 +9,15 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error, words_of
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
+from txndb.sql.catalog.families import table_of
 from txndb.sql.exec.ddl import columns, constraints
 from txndb.sql.exec.ddl.columns import column_of, refuse_nulls, with_column, with_free
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.create import add_sequence, check_name_free
 from txndb.sql.exec.ddl.defaults import must_name_relations
+from txndb.sql.exec.ddl.descent.actions import Descent
+from txndb.sql.exec.ddl.descent.indexes import attach_index
+from txndb.sql.exec.ddl.family.links import attach, detach, inherit
 from txndb.sql.exec.ddl.find import maybe_table, schema_id_of
 from txndb.sql.exec.ddl.stored import kept_default, with_renamed_column
 from txndb.sql.exec.ddl.triggers import enable_trigger, without_triggers_of
@@ -28,6 +32,9 @@ Action = Callable[[DdlContext, TableDesc, Any], Awaitable[TableDesc]]
 
 async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
     """ALTER TABLE: its actions one after the other."""
+    if node.kind == "INDEX" and isinstance(node.actions[0], ast.Attach):
+        attach_index(c, node.table, node.actions[0])
+        return "ALTER INDEX"
     if node.kind == "INDEX" and isinstance(node.actions[0], ast.NoAction):
         if c.catalog.index(c.info.database_id, node.table.name, schema_id_of(c.catalog, c.info, node.table)):
             return "ALTER INDEX"
@@ -45,18 +52,25 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
     c.must_have_settled(table, "ALTER TABLE")
     _must_use_old_values(node.actions)
     for action in sorted(node.actions, key=_turn):
-        handler = _ACTIONS.get(type(action))
-        if handler is None:
-            raise FeatureNotSupportedError(
-                f"ALTER TABLE: {words_of(action)} is not supported yet", position=action.pos
-            )
-        if isinstance(action, ast.DropColumn | ast.SetType):
-            table = without_triggers_of(c, table, action)
-        changed = await handler(c, table, action)
-        if changed is not table:
-            c.apply([changed])
-            table = changed
+        table = table_of(c.catalog, table.id)
+        if table.strategy or table.parent_ids or table.child_ids:
+            await Descent(c, _perform, only=node.table.only).alter(table, action)
+        else:
+            await _perform(c, table, action)
     return f"ALTER {node.kind}"
+
+
+async def _perform(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> None:
+    handler = _ACTIONS.get(type(action))
+    if handler is None:
+        raise FeatureNotSupportedError(
+            f"ALTER TABLE: {words_of(action)} is not supported yet", position=action.pos
+        )
+    if isinstance(action, ast.DropColumn | ast.SetType):
+        table = without_triggers_of(c, table, action)
+    changed = await handler(c, table, action)
+    if changed is not table:
+        c.apply([changed])
 
 
 def _must_use_old_values(actions: Sequence[ast.AlterAction]) -> None:
@@ -174,6 +188,9 @@ _ACTIONS: dict[type, Action] = {
     ast.ValidateConstraint: constraints.validate_constraint,
     ast.AlterConstraint: constraints.alter_constraint,
     ast.RenameConstraint: constraints.rename_constraint,
+    ast.Attach: attach,
+    ast.Detach: detach,
+    ast.Inherit: inherit,
     ast.NoAction: _no_action,
     EnableTrigger: enable_trigger,
     ast.SetDefault: _set_default,

@@ -166,7 +166,7 @@ async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableD
         _refuse_taken(table, node.name)
     names = [col.name for col in table.columns]
     name = node.name or check_name(table.name, check_columns(node.expr, names), constraint_names(table))
-    check = CheckDesc(name, node.text or deparse(node.expr))
+    check = CheckDesc(name, node.text or deparse(node.expr), no_inherit=node.no_inherit)
     violating = violation_of(c, table, check)
     check = kept_check(c, table, check)
     if node.valid:

@@ -23,6 +23,9 @@ from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.defaults import must_name_relations
+from txndb.sql.exec.ddl.family.keys import partitioned
+from txndb.sql.exec.ddl.family.links import join_parents, named_parents
+from txndb.sql.exec.ddl.family.merging import merged_columns
 from txndb.sql.exec.ddl.find import find_table, must_be_here, schema_id_of
 from txndb.sql.exec.ddl.foreignkeys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
 from txndb.sql.exec.ddl.sequences import with_options
@@ -61,6 +64,14 @@ class _Table:
         self.foreign_keys: list[ast.ForeignKey] = []
         self.sequences: list[SequenceDesc] = []
         self.taken: set[str] = {name}
+
+    def inherit(self, parents: list[TableDesc]) -> None:
+        """Their columns come before its own."""
+        self.columns = merged_columns(self.c, parents, self.columns)
+        places = {column.sequence_id: column.position for column in self.columns}
+        self.sequences = [
+            msgspec.structs.replace(one, owner_position=places[one.id]) for one in self.sequences
+        ]
 
     def position(self, column: str, at: int = 0) -> int:
         for found in self.columns:
@@ -142,6 +153,8 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
                 _copy_columns(table, like, source, ids)
         if at < len(node.columns):
             _add_column(table, node.columns[at], ids)
+    if parents := named_parents(c, node):
+        table.inherit(parents)
     for like, source in sources:
         _copy_constraints(table, like, source, ids)
     for column in node.columns:
@@ -159,12 +172,14 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
     c.apply([made, *table.sequences])
     _validate(c, node, made)
     made = kept(c, made)
+    if node.partition_by is not None:
+        made = partitioned(c, made, node.partition_by)
     for stored in made.columns:
         must_name_relations(c, default_of(c.statement(), stored))
     for key in table.foreign_keys:
         key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
         made = await add_foreign_key(c, made, key, key_name, next(ids), empty=True)
-    c.apply([made])
+    await join_parents(c, made, node, parents)
     return "CREATE TABLE"
 
 
@@ -422,6 +437,9 @@ def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids
         made = msgspec.structs.replace(
             index,
             id=next(ids),
+            lasting_id=0,
+            parent_id=0,
+            valid=True,
             name=choose_name(table.c, table.schema_id, parts, suffix, table.taken),
             columns=tuple(table.position(name) for name in names),
             where=table.position(source.column_at(index.where).name) if index.where >= 0 else -1,
@@ -514,7 +532,7 @@ def _check(table: _Table, node: ast.Check, columns: list[str]) -> None:
         name = check_name(table.name, columns, taken)
     elif name in taken:
         raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
-    table.checks.append(CheckDesc(name, node.text or deparse(node.expr)))
+    table.checks.append(CheckDesc(name, node.text or deparse(node.expr), no_inherit=node.no_inherit))
 
 
 def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:

@@ -15,6 +15,7 @@ from txndb.sql.catalog.uses import relations_of
 from txndb.sql.exec.ddl.columns import drop_column
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.drop import drop
+from txndb.sql.exec.ddl.family.keys import key_columns
 from txndb.sql.exec.ddl.mentions import KeptText, mentions_in, texts_with
 from txndb.sql.exec.ddl.triggers import without_triggers_of
 from txndb.sql.parse import ast
@@ -78,6 +79,7 @@ def _dependents(c: DdlContext, old: Catalog, gone: Mapping[int, _Named]) -> Iter
             if is_gone(part.type_oid, part.domain_id) and not getattr(part, "hidden", False)
         ]
         whole = isinstance(owner, FunctionDesc) or bool(getattr(owner, "query", ""))
+        whole |= isinstance(owner, TableDesc) and any(part.name in key_columns(owner) for part in typed)
         if (typed and whole) or (isinstance(owner, TypeDesc) and is_gone(owner.base_oid, owner.domain_id)):
             yield _title(old, owner), partial(_drop_whole, c, owner)
             continue
@@ -94,7 +96,7 @@ def _dependents(c: DdlContext, old: Catalog, gone: Mapping[int, _Named]) -> Iter
 def _holder(c: DdlContext, old: Catalog, kept: KeptText) -> Iterator[tuple[str, Remove]]:
     """What cannot be without a text."""
     owner, part, title = kept.owner, kept.part, _title(old, kept.owner)
-    if kept.parts in ("", "arguments"):
+    if kept.parts in ("", "arguments", "partition_key"):
         yield title, partial(_drop_whole, c, owner)
     elif kept.field == "default":
         yield f"default value for column {part.name} of {title}", partial(_drop_default, c, kept)
@@ -122,7 +124,7 @@ async def _drop_named(c: DdlContext, owner: TableDesc, kind: Any, name: str) -> 
 
 async def _drop_whole(c: DdlContext, owner: _Named) -> None:
     if isinstance(owner, TableDesc):
-        await _drop_named(c, owner, "MATERIALIZED VIEW", owner.name)
+        await _drop_named(c, owner, "MATERIALIZED VIEW" if owner.query else "TABLE", owner.name)
     else:
         c.apply([], [owner.id])
 

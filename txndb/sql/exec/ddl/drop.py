@@ -16,11 +16,13 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.families import family_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.defaults import sequences_of
 from txndb.sql.exec.ddl.extensions import drop_extensions
+from txndb.sql.exec.ddl.family.links import referring_above, without_child
 from txndb.sql.exec.ddl.find import find_table, maybe_table, schema_id_of
 from txndb.sql.exec.ddl.foreignkeys import drop_referring, referring, without
 from txndb.sql.exec.ddl.indexes import without_unused
@@ -93,6 +95,7 @@ async def drop(c: DdlContext, node: ast.Drop) -> str:
     if node.kind in ("TABLE", "SEQUENCE", "SCHEMA"):
         names = ", ".join(name.name for name in node.names)
         what = f"{node.kind.lower()} {names}"
+        _leave_families(c, before, what, cascade=node.cascade)
         _drop_keys_to(c, before, what, cascade=node.cascade)
         drop_defaults(c, before, what, node.cascade)
     return f"DROP {node.kind}"
@@ -192,6 +195,25 @@ def _drop_found(c: DdlContext, table: TableDesc) -> None:
     c.apply([], dropped)
 
 
+def _leave_families(c: DdlContext, before: Catalog, what: str, *, cascade: bool) -> None:
+    """Of the tables that went since `before`: partitions go too, other children by CASCADE; parents forget them."""
+    gone = [t for t in before.noting(None).tables(c.info.database_id) if t.id not in c.catalog.descriptors]
+    for table in gone:
+        for child_id in table.child_ids:
+            if isinstance(child := c.catalog.by_id(child_id), TableDesc):
+                c.cascade(what, [] if table.strategy else [f"table {child.name}"], cascade)
+                _drop_found(c, child)
+                gone.append(child)
+    for table in gone:
+        for parent_id in table.parent_ids:
+            if isinstance(parent := c.catalog.by_id(parent_id), TableDesc):
+                c.apply([without_child(parent, table.id)])
+                if parent.strategy:
+                    drop_referring(
+                        c, referring_above(c, parent), what, f"table {table.name}", cascade=cascade
+                    )
+
+
 def _drop_keys_to(c: DdlContext, before: Catalog, what: str, *, cascade: bool) -> None:
     """Foreign keys of other tables to those that went with `what` since `before`."""
     here = c.info.database_id
@@ -289,7 +311,10 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
     for name in node.tables:
         if maybe_table(c.catalog, c.info, name) is None:
             _missing_schema(c, name, if_exists=True)
-        tables.append(find_table(c.catalog, c.info, name))
+        table = find_table(c.catalog, c.info, name)
+        if name.only and table.strategy:
+            raise sql_error("42809", "cannot truncate only a partitioned table")
+        tables += [table] if name.only else family_of(c.catalog, table)
     return _with_referring(c, tables, cascade=node.cascade)
 
 
@@ -315,7 +340,7 @@ def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) ->
     queue = list(found.values())
     for table in queue:
         c.must_have_settled(table, "TRUNCATE")
-        for child, _ in referring(c, table):
+        for child, _ in referring_above(c, table):
             if child.id in found:
                 continue
             if not cascade:

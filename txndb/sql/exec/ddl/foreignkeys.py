@@ -42,10 +42,12 @@ async def add_foreign_key(
     descriptor is changed here."""
     c.needs("foreign keys", node.pos)
     parent = _parent(c, table, node)
+    if table.strategy and not node.valid:
+        raise sql_error("42809", f'cannot add NOT VALID foreign key on partitioned table "{table.name}"')
     columns = [_column(table, name) for name in node.columns]
     referenced = _referenced(parent, node)
     _check_columns(table, parent, node, name, columns, referenced)
-    deleted = tuple(_column(table, column).position for column in node.delete_columns)
+    deleted = tuple(_column(table, column).position for column in dict.fromkeys(node.delete_columns))
     for position in deleted:
         if position not in [column.position for column in columns]:
             raise sql_error(
@@ -87,7 +89,7 @@ async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> No
     reference = Reference(c.catalog, table, parent, desc)
 
     async def look(rows: list[Row]) -> None:
-        await check_children((reference,), [], rows, c.x, locked=True)
+        await check_children((reference,), [], rows, c.x, catalog=c.catalog)
 
     await each_row(c, TableCodec(table), look)
 
@@ -102,14 +104,14 @@ def _parent(c: DdlContext, table: TableDesc, node: ast.ForeignKey) -> TableDesc:
         raise sql_error("42P01", f'relation "{name}" does not exist')
     if not isinstance(found, TableDesc) or found.query:
         raise sql_error("42809", f'referenced relation "{name.name}" is not a table')
-    ours, theirs = _is_temporary(c, table), _is_temporary(c, found)
+    ours, theirs = in_temporary_schema(c, table), in_temporary_schema(c, found)
     if ours is not theirs:
         kind = "temporary" if ours else "permanent"
         raise sql_error("42P16", f"constraints on {kind} tables may reference only {kind} tables")
     return table if found.id == table.id else found
 
 
-def _is_temporary(c: DdlContext, table: TableDesc) -> bool:
+def in_temporary_schema(c: DdlContext, table: TableDesc) -> bool:
     schema = c.catalog.by_id(table.schema_id)
     return isinstance(schema, SchemaDesc) and schema.name.startswith(PREFIX)
 
@@ -233,7 +235,7 @@ def drop_referring(
     """Foreign keys that need `on`, which goes with `what`: they go as well by CASCADE, else 2BP01."""
     if not keys:
         return
-    named = [f"constraint {key.name} on table {child.name}" for child, key in keys]
+    named = [f"constraint {key.name} on table {child.name}" for child, key in keys if not key.parent_id]
     if not cascade:
         raise sql_error(
             "2BP01",

@@ -7,11 +7,13 @@ rows, keys and uniqueness are what they are for any index. The column goes with 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.families import children_of
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.codegen import Batch, Codegen, Row
@@ -44,6 +46,8 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
     _check_method(c, node)
     old = find_table(c.catalog, c.info, node.table)
     c.must_have_settled(old, "CREATE INDEX")
+    if old.strategy and node.concurrently:
+        raise FeatureNotSupportedError(f'cannot create index on partitioned table "{old.name}" concurrently')
     values: Values = {}
     table, index = _defined(c, old, node, values)
     for known in old.indexes:
@@ -162,9 +166,21 @@ async def reindex(c: DdlContext, node: ast.Reindex) -> str:
             find_table(c.catalog, c.info, node.name)
             raise sql_error("42809", f'"{node.name.name}" is not an index')
         table, chosen = found[0], tuple(index for index in found[0].indexes if index.id == found[1].id)
+    await _reindex(c, table, chosen, node)
+    return "REINDEX"
+
+
+async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc], node: ast.Reindex) -> None:
+    if table.strategy:
+        wholes = {index.lasting_id for index in chosen}
+        for child in children_of(c.catalog, table):
+            await _reindex(
+                c, child, [i for i in child.indexes if node.kind == "TABLE" or i.parent_id in wholes], node
+            )
+        return
     if node.concurrently:
         c.unbuilt += [(table.id, index.id) for index in chosen if not index.valid]
-        return "REINDEX"
+        return
     c.must_have_settled(table, "REINDEX")
     for index in chosen:
         if not index.valid and (held := held_values(c, table, index)):
@@ -176,7 +192,6 @@ async def reindex(c: DdlContext, node: ast.Reindex) -> str:
             table, indexes=tuple(made if i is index else i for i in table.indexes)
         )
         c.apply([table])
-    return "REINDEX"
 
 
 def held_values(c: DdlContext, table: TableDesc, index: IndexDesc) -> Values:

@@ -23,6 +23,7 @@ from txndb.sql.exec.ddl.alterviews import alter_relation, alter_view
 from txndb.sql.exec.ddl.composites import alter_composite, create_composite, keep_fields_in_step
 from txndb.sql.exec.ddl.context import DdlContext, Outcome
 from txndb.sql.exec.ddl.dependents import drop_dependents
+from txndb.sql.exec.ddl.descent.copies import follow_parents
 from txndb.sql.exec.ddl.mentions import follow_renames, must_keep_meaning, with_schemas
 from txndb.sql.exec.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.exec.ddl.triggers import alter_trigger, create_trigger, drop_trigger
@@ -128,6 +129,7 @@ async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> 
         _check_views(c, before, node, cascade)
         if c.catalog is not left:
             await drop_dependents(c, before, cascade=cascade)
+    await follow_parents(c, before, node, cascade=cascade)
 
 
 def _check_views(c: DdlContext, before: Catalog, node: ast.Statement, cascade: bool) -> None:

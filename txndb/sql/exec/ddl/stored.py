@@ -74,7 +74,7 @@ def kept_check(c: DdlContext, table: TableDesc, check: CheckDesc) -> CheckDesc:
     """A CHECK over the table's columns as it is kept."""
     binder = check_binder(c, table)
     text = written_out(binder.st, check.expression, lambda expr: binder.bind_condition(expr, "CHECK"))
-    return CheckDesc(check.name, text)
+    return CheckDesc(check.name, text, no_inherit=check.no_inherit)
 
 
 def kept_generated(c: DdlContext, table: TableDesc, column: ColumnDesc) -> ColumnDesc:
@@ -141,6 +141,14 @@ def with_renamed_column(table: TableDesc, old: str, new: str) -> TableDesc:
     """The table with a column under another name in all that is kept about it; the column itself is not renamed."""
     return msgspec.structs.replace(
         table,
+        partition_key=tuple(
+            msgspec.structs.replace(
+                part,
+                expression=_renamed(part.expression, old, new),
+                column=new if part.column == old else part.column,
+            )
+            for part in table.partition_key
+        ),
         checks=tuple(
             msgspec.structs.replace(check, expression=_renamed(check.expression, old, new))
             for check in table.checks

@@ -10,10 +10,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from txndb.errors import InternalError, sql_error
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.families import table_of
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.codegen import Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.operators.base import Operator, Rows, check_bound
-from txndb.sql.exec.table import TableCodec
+from txndb.sql.exec.table import table_codec
+from txndb.sql.plan.families import is_stand_in
 from txndb.txn.api import Claim, Txn
 
 AT_ONCE: Final = 64
@@ -24,13 +28,18 @@ LOOKS_MAX: Final = 20
 class Target:
     """A table whose rows are locked, and where their keys are in a row."""
 
-    def __init__(self, table: TableCodec, slots: Sequence[int]) -> None:
+    def __init__(self, catalog: Catalog, table: TableDesc, slots: Sequence[int]) -> None:
+        self.catalog = catalog.noting(None)
         self.table = table
         self.slots = slots
 
     def keys(self, rows: Rows) -> list[bytes]:
         """The rows' keys."""
-        key_of = self.table.primary_key_of_values
+        catalog = self.catalog
+        if is_stand_in(self.table):
+            member, stored = self.slots
+            return [table_codec(catalog, table_of(catalog, row[member])).key_of(row[stored]) for row in rows]
+        key_of = table_codec(catalog, self.table).primary_key_of_values
         return [key_of([row[slot] for slot in self.slots]) for row in rows]
 
 
@@ -90,6 +99,6 @@ class Claims(Operator):
     async def _claims(self, txn: Txn, target: Target, rows: Rows, since: Any) -> list[Claim]:
         claims = await txn.claim(target.keys(rows), since)
         if self.nowait and Claim.TAKEN in claims:
-            name = target.table.table.name
+            name = target.table.name
             raise sql_error("55P03", f'could not obtain lock on row in relation "{name}"')
         return claims

@@ -43,6 +43,8 @@ async def fresh_table(block: Block, insert: Insert) -> FreshTable | None:
     kv, txn, codec, primary = block.services.kv, block.txn, insert.codec, insert.codec.primary
     if txn is None or block.base is None or block.savepoints or kv.version_in_use < 3:
         return None
+    if codec.table.strategy:  # its rows go to others
+        return None
     known = block.base.by_id(codec.table.id)
     if has_aftermath(codec.table) or (isinstance(known, TableDesc) and known.primary.id == primary.id):
         return None

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from msgspec.structs import replace
+
 from txndb.errors import (
     FeatureNotSupportedError,
     QueryCanceledError,
@@ -140,7 +142,9 @@ class CopyFrom:
         self.stored = _stored_rows(found)
         table = found.operator.codec.table
         self.found = found
-        self.settles_last = table.id in table.referenced_by or found.calls
+        self.settles_last = (
+            table.id in table.referenced_by or bool(table.strategy) or table.referenced_above or found.calls
+        )
         """A row may refer to a later one, and AFTER triggers see them all."""
         self.count = 0
         self.fresh: FreshTable | None = None
@@ -278,10 +282,13 @@ async def _copy_to(session: Session, node: ast.Copy, block: Block | None) -> Res
         )
         with reading(session.services, block) as used:
             found_table = maybe_table(await used.noting_catalog(), session.context.info, node.table)
+        if found_table is not None and found_table.strategy:
+            message = f'cannot copy from partitioned table "{found_table.name}"'
+            raise sql_error("42809", message, hint="Use COPY (SELECT ...) TO.")
         if found_table is not None and any(c.generated is not None for c in found_table.columns):
             copied = _copied_columns(found_table, node)
             targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in copied)
-        body = ast.Select(targets=targets, from_=(ast.TableRef(name=node.table),))
+        body = ast.Select(targets=targets, from_=(ast.TableRef(name=replace(node.table, only=True)),))
         query = ast.Query(body=body, pos=node.pos)
     if not isinstance(query, ast.Query):
         raise FeatureNotSupportedError("COPY of a data-changing statement", position=node.pos)

@@ -56,8 +56,23 @@ def _find(catalog: Catalog, info: Any, name: ast.Name, *, deferred: bool) -> lis
         if deferred and any(not deferral for _, _, deferral in found):
             raise sql_error("42809", f'constraint "{name.name}" is not deferrable')
         if found:
-            return [constraint for _, constraint, deferral in found if deferral]
+            return _with_copies(
+                catalog.tables(info.database_id), [one for _, one, deferral in found if deferral]
+            )
     raise sql_error("42704", f'constraint "{name}" does not exist')
+
+
+def _with_copies(tables: list[TableDesc], ids: list[int]) -> list[int]:
+    """These constraints, and what stands for them in partitions."""
+    lasting = {index.id: index.lasting_id for table in tables for index in table.indexes}
+    parts: list[Any] = [
+        one for t in tables for some in (t.indexes, t.foreign_keys, t.triggers) for one in some
+    ]
+    for known in ids:
+        ids += [
+            one.id for one in parts if one.parent_id == (lasting.get(known) or known) and one.id not in ids
+        ]
+    return ids
 
 
 def _constraints(table: TableDesc) -> Iterator[tuple[str, int, str]]:

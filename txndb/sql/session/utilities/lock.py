@@ -19,6 +19,7 @@ from typing import Any, Final
 from txndb.encoding.keys import index_prefix, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.families import family_of
 from txndb.sql.parse import ast
 from txndb.sql.plan.scope import Statement
 from txndb.sql.session.api import Result
@@ -65,9 +66,10 @@ def _tables_of(st: Statement, name: ast.Name, node: ast.LockTables) -> Iterator[
     if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
         raise sql_error("42809", f'cannot lock relation "{found.name}"')
     if isinstance(found, TableDesc):
-        yield found
+        yield from [found] if name.only else family_of(st.catalog, found)
     elif isinstance(found, ViewDesc):
-        yield from (used for used in map(st.catalog.by_id, found.uses) if isinstance(used, TableDesc))
+        for used in map(st.catalog.by_id, found.uses):
+            yield from family_of(st.catalog, used) if isinstance(used, TableDesc) else ()
     elif node.mode != "ACCESS SHARE":
         raise FeatureNotSupportedError("system catalogs cannot be locked in this mode", position=name.pos)
 

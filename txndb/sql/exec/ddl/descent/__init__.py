@@ -1,0 +1,1 @@
+"""How DDL on a table reaches its partitions and children."""

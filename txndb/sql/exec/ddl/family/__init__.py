@@ -1,0 +1,1 @@
+"""Definitions of tables with parents or children."""

@@ -1,0 +1,1 @@
+"""Data changes of a table with partitions or children."""

@@ -1,0 +1,20 @@
+"""The syntax of partition keys and bounds."""
+
+from __future__ import annotations
+
+from txndb.sql.parse.querytree import Expr, IndexElement, Node
+
+
+class PartitionBy(Node, frozen=True, eq=False):
+    strategy: str
+    elements: tuple[IndexElement, ...]
+
+
+class ForValues(Node, frozen=True, eq=False):
+    """`strategy` "": DEFAULT. `values` are those of IN, or of FROM."""
+
+    strategy: str
+    values: tuple[Expr, ...] = ()
+    upper: tuple[Expr, ...] = ()
+    modulus: int = 0
+    remainder: int = 0

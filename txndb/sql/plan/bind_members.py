@@ -1,0 +1,69 @@
+"""What a change of a family needs of each member: its constraints, its generated columns, its keys."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
+from txndb.sql.catalog.families import index_above, members_of, parents_of, table_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.plan.bind_dml import BoundDml, DmlBinder, default_of
+from txndb.sql.plan.bind_from import make_scan, over_columns
+from txndb.sql.plan.expr import Bound, Const, columns_of
+from txndb.sql.plan.families import levels_of, partition_condition
+from txndb.sql.plan.physical import ConflictClause, ConstantRows, FamilyPlan, InsertPlan
+from txndb.sql.plan.related import use_children, use_parents
+from txndb.sql.plan.scope import Statement
+from txndb.sql.types.core import TEXT
+
+
+def bind_members(st: Statement, bound: BoundDml) -> FamilyPlan:
+    """For a statement that is bound against a stand-in."""
+    table = table_of(st.catalog, bound.table.id)
+    exprs = over_columns(st, bound.table, bound.columns)
+    levels = levels_of(exprs, table)
+    assigned = [position for position, _ in bound.assignments]
+    keyed = {col.name for level in levels.values() for part in level.key for col in columns_of(part).values()}
+    may_move = any(table.column_at(position).name in keyed for position in assigned)
+    members = members_of(st.catalog, table)
+    st.calls |= may_move or bound.conflict is not None or any(member.triggers for member in members)
+    plans = {member.id: _member(st, bound, member) for member in members}
+    return FamilyPlan(table, levels, partition_condition(exprs, table), plans)
+
+
+def _member(st: Statement, bound: BoundDml, table: TableDesc) -> InsertPlan:
+    st.relations[table.id] = None
+    if bound.kind != "DELETE":
+        use_parents(st.catalog, table)
+    if bound.kind != "INSERT" or bound.conflict is not None:
+        use_children(st.catalog, table)
+    binder, cols = DmlBinder(st), make_scan(st, table, table.name).columns
+    given = {c.name: col for c, col in zip(bound.table.columns, bound.columns, strict=True) if not c.hidden}
+    cells: list[Bound] = [Const(TEXT, None)] * table.next_position
+    for column in table.columns:
+        if is_rowid(column):
+            cells[column.position] = default_of(st, column)
+        elif not column.hidden and column.name in given:
+            cells[column.position] = given[column.name]
+    conflict = None
+    if bound.conflict is not None:
+        wanted = bound.conflict.arbiters
+        arbiters = [i.id for i in (table.primary, *table.indexes) if _is_part(st.catalog, table, i, wanted)]
+        conflict = ConflictClause(tuple(arbiters), False)
+    return InsertPlan(
+        table=table,
+        source=ConstantRows(layout={}, width=len(cells), exprs=()),
+        layout={col.id: c.position for c, col in zip(table.columns, cols, strict=True)},
+        checks=binder.checks(table, cols),
+        generated=binder.generated(table, cols),
+        conflict=conflict,
+        from_family=tuple(cells),
+    )
+
+
+def _is_part(catalog: Catalog, table: TableDesc, index: IndexDesc, wanted: Collection[int]) -> bool:
+    """Whether it is a part of one of these indexes."""
+    above = index_above(catalog, table, index)
+    return above is not None and (
+        above.id in wanted or _is_part(catalog, parents_of(catalog, table)[0], above, wanted)
+    )

@@ -1,0 +1,82 @@
+"""Partitions that come and go under traffic: no row is lost, doubled, or kept where a search by its key does not look.
+
+A table beside those of another workload. Its rows move between partitions, at both isolation levels, while one
+partition is carved out of the default one and given back.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any, Final
+
+from txndb.errors import TxndbError
+from txndb.workloads.api import SqlClient
+
+_ITEMS: Final = 4
+_PLACES: Final = 9
+_EXPECTED: Final = ("42P01", "42P07")
+"""The middle partition is not there, or is already."""
+_SET_UP: Final = (
+    "CREATE TABLE shelves (item INT, place INT, PRIMARY KEY (place, item)) PARTITION BY RANGE (place)",
+    "CREATE TABLE shelves_low PARTITION OF shelves FOR VALUES FROM (0) TO (3)",
+    "CREATE TABLE shelves_rest PARTITION OF shelves DEFAULT",
+    f"INSERT INTO shelves SELECT i, 2 * i FROM generate_series(0, {_ITEMS - 1}) i",
+)
+_MOVE: Final = ("UPDATE shelves SET place = {place} WHERE item = {item}",)
+_CARVE: Final = (
+    "CREATE TABLE shelves_mid (place INT NOT NULL, item INT NOT NULL)",
+    "WITH m AS (DELETE FROM shelves_rest WHERE place < 6 RETURNING place, item) INSERT INTO shelves_mid TABLE m",
+    "ALTER TABLE shelves ATTACH PARTITION shelves_mid FOR VALUES FROM (3) TO (6)",
+)
+_GIVE_BACK: Final = (
+    "ALTER TABLE shelves DETACH PARTITION shelves_mid",
+    "INSERT INTO shelves SELECT item, place FROM shelves_mid",
+    "DROP TABLE shelves_mid",
+)
+
+
+class Shelves:
+    """The table and what is done with it, drawn from a stream of its own."""
+
+    def __init__(self, rng: Random) -> None:
+        self.rng = rng
+        self.problems: list[str] = []
+
+    async def set_up(self, client: SqlClient) -> None:
+        for sql in _SET_UP:
+            await client.single(sql, writes=True)
+
+    async def change(self, client: SqlClient) -> None:
+        """A row moves, or a partition comes or goes."""
+        rng = self.rng
+        steps = rng.choice((_MOVE, _MOVE, _MOVE, _CARVE, _GIVE_BACK))
+        drawn = {"item": rng.randrange(_ITEMS), "place": rng.randrange(_PLACES)}
+        begin = rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED")) if steps is _MOVE else "BEGIN"
+
+        async def write() -> None:
+            for sql in steps:
+                await client.statement(sql.format(**drawn))
+
+        async def perform() -> None:
+            try:
+                await client.transaction(write, begin)
+            except TxndbError as error:
+                if steps is _MOVE or error.code not in _EXPECTED:
+                    raise
+                await client.leave()
+
+        await client.operation("shelve", None, steps[0].format(**drawn), perform)
+
+    async def compare(self, client: SqlClient) -> None:
+        """Look for each place in its own partition."""
+        sql = f"SELECT item FROM generate_series(0, {_PLACES}) i, LATERAL (SELECT * FROM shelves WHERE place = i) s"
+
+        async def read() -> list[Any]:
+            return sorted(int(item) for (item,) in (await client.statement(sql)).rows)
+
+        async def perform() -> None:
+            found = await client.transaction(read, "BEGIN READ ONLY")
+            if found != list(range(_ITEMS)):
+                self.problems.append(f"the shelves hold {found}")
+
+        await client.operation("shelves", None, None, perform)
