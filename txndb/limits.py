@@ -184,6 +184,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """How long an old version can be read. Every range goes by its leader's."""
     backup_hold_us: int = 26 * 3600 * 1_000_000
     """How long versions are kept for the next increment of a backup: enough for one a day."""
+    slow_statement_us: int = 1_000_000
+    """A statement that takes longer is logged."""
 
 
 CEILINGS: Final = {

@@ -35,7 +35,7 @@ metadata: { name: txndb }
 spec:
   serviceName: txndb
   replicas: 3
-  podManagementPolicy: OrderedReady
+  podManagementPolicy: Parallel # after a full stop no pod gets ready alone
   selector: { matchLabels: { app: txndb } }
   template:
     metadata: { labels: { app: txndb } }
@@ -63,7 +63,7 @@ spec:
             - { name: rpc, containerPort: 7433 }
             - { name: http, containerPort: 7480 }
           readinessProbe: { httpGet: { path: /healthz, port: http }, periodSeconds: 2 }
-          startupProbe: { httpGet: { path: /healthz, port: http }, periodSeconds: 2, failureThreshold: 60 }
+          startupProbe: { tcpSocket: { port: rpc }, periodSeconds: 2, failureThreshold: 60 }
           livenessProbe: { tcpSocket: { port: rpc }, periodSeconds: 10, failureThreshold: 6 }
           resources:
             requests: { cpu: "1", memory: 256Mi }

@@ -15,6 +15,7 @@ import pytest
 
 from txndb.errors import StoreError
 from txndb.server.main import ReadyInfo
+from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalCluster, LocalNode
 
 pytestmark = pytest.mark.process
@@ -177,3 +178,17 @@ def test_a_node_stops_with_the_program_that_started_it(node: LocalNode) -> None:
     process.stdin.close()
     assert process.wait(30) == 0
     assert "stopped" in node.last_log_line()
+
+
+def test_a_number_is_a_port_and_joining_oneself_is_refused(tmp_path: Path) -> None:
+    port = str(free_port())
+    done = start(
+        LocalNode(1, tmp_path, []), "--sql", "0", "--http", "0", "--rpc", port, "--join", f"localhost:{port}"
+    )
+    assert done.returncode == 1 and "is this node's own address" in done.stderr
+
+
+def test_ports_that_a_node_chooses_are_none_of_outgoing_connections(shared: LocalNode) -> None:
+    assert all(
+        int(one.rpartition(":")[2]) < 32768 for one in (shared.info.sql, shared.info.rpc, shared.info.http)
+    )

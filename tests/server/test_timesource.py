@@ -30,3 +30,14 @@ def test_the_kernel_source_is_refused_where_nothing_synchronises_the_clock() -> 
             make_time_source("kernel")
     else:
         assert make_time_source("kernel").error_us() < UNBOUNDED_US
+
+
+@pytest.mark.parametrize(("status", "offset"), [(0, -40_000), (0x2000, 39_999_001)], ids=["micro", "nano"])
+def test_what_is_still_to_be_slewed_is_an_error(status: int, offset: int) -> None:
+    def adjtimex(reference) -> int:  # the real one would need this machine's clock to be set
+        reference._obj.status, reference._obj.offset, reference._obj.maxerror = status, offset, 500
+        return 0
+
+    kernel = KernelClock()
+    kernel._adjtimex = adjtimex
+    assert kernel.error_us() == 40_500

@@ -16,20 +16,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster import surveyor
+from txndb.cluster import surveyor, tracer
 from txndb.cluster.body import Body
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import BOUND_MAX_US, ClockBound
+from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.upkeep import Upkeep
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.members import claim, joining, version, whereabouts
 from txndb.cluster.members.claim import must_be_alone
-from txndb.cluster.members.joining import JOIN_PAUSE_S, START_TIMEOUT_US
+from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import Membership
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.options import NodeOptions
@@ -73,6 +75,7 @@ from txndb.txn.api import ProgramCompiler, Snapshot, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
 from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
+from txndb.txn.tracing import CALL
 
 _STATE_IS_WRONG = (InternalError, StoreError, CorruptionError)
 """Of this process: nothing may follow them (rule P1). A refusal, or a full disk, is none."""
@@ -105,6 +108,7 @@ class Node:
         self.compile_program: ProgramCompiler = self.sql.compile_program
         self.upkeep = Upkeep(self)
         self.growth = self.upkeep.growth
+        self.health = Health(self, self.upkeep.heard_us)
         self.snapshots = SnapshotSender(self)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -193,7 +197,7 @@ class Node:
     async def start(self, join: list[str], advertise: str) -> None:
         """Bootstrap (no identity, nothing to join), join, or come back; returns when the node serves.
 
-        Raises `UnavailableError` when nobody answers within the bound, `StoreError` for a foreign cluster.
+        It waits for the other members as long as it takes. Raises `StoreError` for a foreign cluster.
         """
         self.address = advertise
         newborn = self._store is None
@@ -205,6 +209,7 @@ class Node:
             self.membership.members[member.node] = member
         self.body.transport.start(self.node, self.incarnation, self.cluster_id, self)
         self.upkeep.start()
+        self.spawn(self.health.watch(), "health")
         newcomer = self.identity.joining
         if newcomer:
             await joining.join(self, join)
@@ -231,6 +236,7 @@ class Node:
         await self.upkeep.compare_clocks()
         await self._until_serving()
         await self.sql.start()
+        self.health.started = True
 
     def _random_bytes(self, count: int) -> bytes:
         return bytes(self.body.rand.randrange(256) for _ in range(count))
@@ -284,14 +290,12 @@ class Node:
 
     async def _until_serving(self) -> None:
         """Wait until range 1 answers: the node can find and serve everything from then on. And until its clock can be
-        trusted, within the bound: a machine's may be synchronised some time after its start."""
-        key = b"\x08"
-        deadline_us = self.sender.deadline_us(START_TIMEOUT_US)
-        while not isinstance(await self.sender.send(key, api.Describe(key), deadline_us), api.Description):
-            pass  # the route was stale: the answer corrected it
-        while not self.clock.within_bound():
-            if self.body.time.monotonic_us() > deadline_us:
-                return  # whoever needs the clock says so
+        trusted: a machine's may be synchronised some time after its start."""
+        key, answer = b"\x08", None
+        while not isinstance(answer, api.Description):  # any other answer has corrected the route
+            with suppress(UnavailableError):
+                answer = await self.sender.send(key, api.Describe(key), self.sender.deadline_us())
+        while not self.clock.within_bound():  # noqa: ASYNC110 - the kernel tells nobody
             await asyncio.sleep(JOIN_PAUSE_S)
 
     async def drain(self) -> None:
@@ -387,7 +391,13 @@ class Node:
         """Ask another node's replica; refused at once when it is known to be unreachable."""
         if node not in self.live_peers:
             raise UnavailableError(f"node {node} is not connected")
-        return await self.calls.call(node, range_id, request, deadline_us)
+        recorder = self.store.recorder
+        span = recorder and recorder.begin(CALL, range_id, request, (self.node, self.calls.next_number))
+        try:
+            return await self.calls.call(node, range_id, request, deadline_us)
+        finally:
+            if recorder and span:
+                recorder.end(span)
 
     def ask_descriptors(self) -> None:
         """Ask every member within reach."""
@@ -574,6 +584,8 @@ class Node:
             return claim.answer_claim(self.cluster_id, self.node, self.membership.members, payload)
         if method == surveyor.METHOD:
             return self.sql.surveyor.on_call(payload)
+        if method == tracer.METHOD:
+            return self.sql.tracer.on_call(payload)
         if method == "cluster-id":
             return self.cluster_id
         if method == "debug.checksums":
@@ -611,6 +623,8 @@ class Node:
             "txndb_peers_connected": float(len(self.live_peers)),
             "txndb_disk_has_room": float(store.has_room),
             "txndb_cluster_version": float(self.version.in_use),
+            **self.health.metrics(),
+            **self.sql.services.statements.metrics(),
         }
 
     def status(self) -> dict[str, Any]:
@@ -625,6 +639,7 @@ class Node:
             "members": [msgspec.to_builtins(m) for m in self.membership.snapshot()],
             "peers": sorted(self.live_peers),
             "ranges": ranges,
+            "troubles": list(self.health.troubles.values()),
         }
 
     def _range_status(self, replica: Replica) -> dict[str, Any]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from txndb.cluster.catalogleases import NodeLeases
-from txndb.cluster.members.joining import START_TIMEOUT_US
 from txndb.cluster.notifier import Notifier
 from txndb.cluster.role import NodeRole
 from txndb.cluster.surveyor import Surveyor
+from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.ids import NodeId
@@ -25,6 +25,7 @@ from txndb.sql.session.services import RangeRow, SqlServices
 from txndb.sql.session.session import Session
 from txndb.txn.api import Lock, ProgramCompiler, Txn
 from txndb.txn.run import run
+from txndb.txn.tracing import Span
 
 CHANCE_BITS = 53
 GARBAGE_CHUNKS_MAX = 200
@@ -54,27 +55,22 @@ class SqlNode:
             host=node,
         )
         self.notifier = Notifier(node, self.services.notifications)
+        self.tracer = Tracer(node)
+        self.services.statements.log = node.body.event
         self.surveyor = Surveyor(node, self.services.sessions)
 
     async def start(self) -> None:
         """Write the first rows of a cluster that has none: a new one, or one whose first start was cut short.
 
-        Clocks that do not agree are waited for: they are put right, or the node may not serve, but need not end. Raises
-        `UnavailableError` after `START_TIMEOUT_US`.
+        A quorum, and clocks that do not agree, are waited for.
         """
-        deadline_us = self._node.sender.deadline_us(START_TIMEOUT_US)
         while True:
             try:
                 (version,) = await self._node.snapshot().get([VERSION_KEY])
                 if version is None:
                     await self._write_first_rows()
                 return
-            except SnapshotTooOldError:
-                # It waited for a leaseholder for longer than versions are kept, or this clock was set back: read anew.
-                await asyncio.sleep(READ_ANEW_S)
-            except (RetryError, UnavailableError, OutcomeUnknownError):
-                if self._node.body.time.monotonic_us() > deadline_us:
-                    raise
+            except (SnapshotTooOldError, RetryError, UnavailableError, OutcomeUnknownError):
                 await asyncio.sleep(READ_ANEW_S)
 
     async def _write_first_rows(self) -> None:
@@ -99,6 +95,10 @@ class SqlNode:
     async def open_location(self, address: str) -> Location:
         """Where backups are."""
         return await self._node.body.open_location(address)
+
+    async def record(self, statement: int, *, on: bool) -> list[Span]:
+        """Begin or end recording on all nodes."""
+        return await self.tracer.record(statement, on=on)
 
     async def split(self, key: bytes) -> None:
         """Make `key` the start of a range."""
@@ -146,3 +146,4 @@ class SqlNode:
         self.leases.on_time()
         self.notifier.on_time()
         self.surveyor.on_time()
+        self.tracer.on_time()

@@ -411,6 +411,15 @@ class Leaseholder:
     def _answer(self, handle: Handle, response: api.Response) -> None:
         self._out.append(Answer(handle, response))
 
+    def reasons(self) -> dict[Handle, str]:
+        """What each request that is not answered yet waits for, in words."""
+        return {
+            **self._waits.reasons(),
+            **{waiter.handle[0]: "lock wait" for waiter in self.locks.waiters()},
+            **{handle: "log round" for proposal in self._proposals.values() for handle in proposal.handles},
+            **{handle: "commit wait" for _, _, handles, _ in self._commit_waits for handle in handles},
+        }
+
     def _answer_all(self, handles: list[Handle], response: api.Response) -> None:
         for handle in handles:
             self._out.append(Answer(handle, response))

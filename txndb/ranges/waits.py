@@ -77,6 +77,15 @@ class Waits:
             self._sweep_us = due_us
             self._out.append(WakeIn(due_us - self._time.monotonic_us()))
 
+    def reasons(self) -> dict[Handle, str]:
+        """What each waits for, in words."""
+        return {
+            **{parked[0]: "lease wait" for _, parked in self.at_lease},
+            **{parked[0]: "split wait" for parked in self._for_split},
+            **{parked[0]: "writer wait" for waiting in self.at_end.values() for _, parked in waiting},
+            **{parked[0]: "clock wait" for _, _, parked in self._delayed},
+        }
+
     # -- to go on ------------------------------------------------------------------------------------------
 
     def take_for_lease(self) -> list[Parked]:

@@ -12,6 +12,7 @@ import os
 import random
 import sys
 import time
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -30,13 +31,17 @@ from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 
 EXIT_FATAL: Final = 3
+LAST_LINES: Final[deque[str]] = deque(maxlen=1000)
+"""Of this process's log."""
 
 
 def stderr_event(message: str) -> None:
     """One line of a node's log, with the time in UTC."""
     now_ns = time.time_ns()
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now_ns // 1_000_000_000))
-    sys.stderr.write(f"{stamp}.{now_ns // 1_000_000 % 1000:03d}Z {message}\n")
+    line = f"{stamp}.{now_ns // 1_000_000 % 1000:03d}Z {message}"
+    LAST_LINES.append(line)
+    sys.stderr.write(line + "\n")
     sys.stderr.flush()
 
 

@@ -39,7 +39,7 @@ def fail(message: str, exit_code: int) -> NoReturn:
     "--rpc", metavar="ADDR", help="Where other nodes connect.  [default: 127.0.0.1:7433, or a free port]"
 )
 @click.option(
-    "--http", metavar="ADDR", help="/healthz, /metrics, /status.  [default: 127.0.0.1:7480, or a free port]"
+    "--http", metavar="ADDR", help="Console, /healthz, /metrics.  [default: 127.0.0.1:7480, or a free port]"
 )
 @click.option("--advertise", metavar="HOST[:PORT]", help="The --rpc address as other nodes reach it.")
 @click.option("--join", default="", metavar="ADDR,…", help="Join the cluster these nodes belong to.")
@@ -64,6 +64,9 @@ def fail(message: str, exit_code: int) -> NoReturn:
     "--set", "settings", multiple=True, metavar="PARAMETER=VALUE", help="A session parameter's default."
 )
 @click.option("--stop-with-stdin", is_flag=True, help="Stop when standard input ends.")
+@click.option(
+    "--hold-version", type=click.IntRange(1), help="Keep the cluster at this version, for the way back."
+)
 def start(
     data_dir: Path | None,
     sql: str | None,
@@ -80,6 +83,7 @@ def start(
     limits: tuple[str, ...],
     settings: tuple[str, ...],
     stop_with_stdin: bool,
+    hold_version: int | None,
 ) -> None:
     """Run a node. The first one, without --join, founds a new cluster."""
     from txndb.errors import TxndbError
@@ -112,6 +116,7 @@ def start(
             limits=parse_limits(limits),
             settings=parse_settings(settings),
             stop_with_stdin=stop_with_stdin,
+            hold_version=hold_version,
         )
     except TxndbError as e:
         fail(explain(e), EXIT_CANNOT_START)

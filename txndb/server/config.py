@@ -1,6 +1,7 @@
 """What a node is started with: addresses, data directory, time source – checked before anything is opened.
 
-An address is HOST:PORT. Without a port, or with port 0, a free one is taken and remembered in the data directory, so
+An address is HOST:PORT, or a port on loopback.
+Without a port, or with port 0, a free one is taken and remembered in the data directory, so
 that a restart comes back where its peers and clients look for it. Without the option at all the well-known port is
 tried first.
 
@@ -10,6 +11,7 @@ There is no TLS yet: a listener that other machines can reach is refused unless 
 from __future__ import annotations
 
 import ipaddress
+import random
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -59,6 +61,8 @@ class ServerConfig:
     """What session parameters are at this node where the client does not say."""
     stop_with_stdin: bool = False
     """Stop when standard input ends: a node then never outlives the program that started it."""
+    hold_version: int | None = None
+    """The cluster's version does not rise above it, so that the way back to an earlier release stays open."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """The three listeners, with what the data directory remembers filled in; `ConfigError` if one may not be."""
@@ -78,6 +82,8 @@ class ServerConfig:
             if remembered is not None:
                 return Listener(*parse_address(remembered))
             return Listener(DEFAULT_HOST, DEFAULT_PORTS[name], fallback=True)
+        if given.isdecimal():
+            given = f"{DEFAULT_HOST}:{given}"
         try:
             host, port = parse_address(given if ":" in given else f"{given}:0")
         except ProtocolError as e:
@@ -87,6 +93,11 @@ class ServerConfig:
             if old_host == host:
                 return Listener(host, old_port)
         return Listener(host, port)
+
+
+def lasting_ports() -> list[int]:
+    """Some to try, below those of outgoing connections: one of these might take a port while its node is down."""
+    return random.SystemRandom().sample(range(10_000, 15_000), 32)
 
 
 def is_loopback(host: str) -> bool:
@@ -167,7 +178,13 @@ def parse_join(text: str) -> tuple[str, ...]:
     """Parse "host:port,host:port"; the default port may be left out."""
     addresses = []
     for part in filter(None, (p.strip() for p in text.split(","))):
-        address = part if ":" in part else f"{part}:{DEFAULT_PORTS['rpc']}"
+        address = (
+            f"{DEFAULT_HOST}:{part}"
+            if part.isdecimal()
+            else part
+            if ":" in part
+            else f"{part}:{DEFAULT_PORTS['rpc']}"
+        )
         try:
             parse_address(address)
         except ProtocolError as e:

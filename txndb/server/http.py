@@ -1,10 +1,7 @@
-"""The HTTP listener: /healthz, /metrics (Prometheus text format), /status (JSON).
+"""The HTTP listener: /healthz, /metrics (Prometheus text format), /status (JSON), and the console.
 
 starlette routes, uvicorn serves, inside the node's own event loop and without uvicorn's signal handlers. Both cost
-3 MB and
-40 ms (measured), so they are imported here, after the node's data are open.
-
-/healthz is 200 while the node takes SQL, 503 from the moment it drains: what a load balancer wants to know.
+3 MB and 40 ms (measured), so they are imported here, after the node's data are open.
 """
 
 from __future__ import annotations
@@ -12,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import resource
 import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final, cast
 
 import msgspec
@@ -26,13 +25,20 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from starlette.applications import Starlette
 from starlette.requests import Request
-from starlette.responses import PlainTextResponse, Response
+from starlette.responses import HTMLResponse, PlainTextResponse, Response
 from starlette.routing import Route
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from txndb.console.markup import asset
+from txndb.console.pages import PAGES, Console, path_of
 from txndb.limits import HTTP_CONNECTIONS_MAX
+from txndb.server.config import is_loopback
 
 BACKLOG: Final = 64
+_HEADERS: Final = {
+    "Content-Security-Policy": "default-src 'self'; img-src data:; frame-ancestors 'none'",
+    "Cache-Control": "no-store",
+}
 
 
 class HttpSource:
@@ -43,7 +49,12 @@ class HttpSource:
         serving: Callable[[], bool],
         status: Callable[[], dict[str, Any]],
         metrics: Callable[[], dict[str, float]],
+        trouble: Callable[[], str] = lambda: "",
+        console: Console | None = None,
     ) -> None:
+        self.trouble = trouble
+        """Why the node cannot serve although it takes connections; empty if it can."""
+        self.console = console
         self.serving = serving
         self.status = status
         self.metrics = metrics
@@ -85,15 +96,32 @@ def resident_bytes_of(pid: int) -> int:
         return int(f.read().split()[1]) * resource.getpagesize()
 
 
-def make_app(source: HttpSource) -> Starlette:
-    """The three pages."""
+def _console_routes(console: Console, local: bool) -> list[Route]:
+    async def page(name: str, request: Request) -> Response:
+        # Else any web site could read statements here, by pointing a name of its own at this machine.
+        host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
+        if local and not is_loopback(host):
+            return PlainTextResponse("the console answers to localhost and 127.0.0.1 only\n", 403)
+        number = request.query_params.get("page", "")[:9]
+        return HTMLResponse(
+            await console.page(name, int(number) if number.isdecimal() else 1), headers=_HEADERS
+        )
+
+    files = {"console.css": "text/css", "console.js": "text/javascript"}
+    return [
+        *(Route(path_of(name), partial(page, name)) for name in PAGES),
+        *(Route(f"/{name}", Response(asset(name), media_type=kind)) for name, kind in files.items()),
+    ]
+
+
+def make_app(source: HttpSource, local: bool = True) -> Starlette:
+    """All pages. `local`: the listener is on loopback."""
     registry = CollectorRegistry()
     registry.register(_Collector(source))
 
     async def healthz(_: Request) -> Response:
-        if source.serving():
-            return PlainTextResponse("ok\n")
-        return PlainTextResponse("not serving\n", status_code=503)
+        why = source.trouble() if source.serving() else "the node starts or stops"
+        return PlainTextResponse(f"not serving: {why}\n", 503) if why else PlainTextResponse("ok\n")
 
     async def metrics(_: Request) -> Response:
         return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
@@ -103,7 +131,12 @@ def make_app(source: HttpSource) -> Starlette:
         return Response(body, media_type="application/json")
 
     return Starlette(
-        routes=[Route("/healthz", healthz), Route("/metrics", metrics), Route("/status", status)]
+        routes=[
+            Route("/healthz", healthz),
+            Route("/metrics", metrics),
+            Route("/status", status),
+            *(_console_routes(source.console, local) if source.console else ()),
+        ]
     )
 
 
@@ -145,7 +178,7 @@ class HttpServer:
     async def start(self, host: str, port: int) -> int:
         """Listen; returns the port. Raises `OSError` when the address cannot be bound."""
         config = uvicorn.Config(
-            make_app(self._source),
+            make_app(self._source, is_loopback(host)),
             http=_Connection,
             lifespan="off",
             log_config=None,

@@ -35,8 +35,8 @@ import msgspec
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
-from txndb.server.body import ServerBody, end_process, exception_handler, stderr_event
-from txndb.server.config import Listener, ServerConfig, is_loopback
+from txndb.server.body import LAST_LINES, ServerBody, end_process, exception_handler, stderr_event
+from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, lasting_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
 from txndb.server.heap import give_back
@@ -126,7 +126,7 @@ class NodeProcess:
         rpc = await self._bind("rpc", rpc_at, transport.listen)
         self._body = body = ServerBody(self._data, source, transport)
         self._node = node = await self._open_node(body)
-        await node.start(list(config.join), self._advertised(rpc))
+        await node.start(self._others(node, rpc), self._advertised(rpc))
         sql = await self._start_sql(node, listeners["sql"])
         http = await self._start_http(node, listeners["http"])
         if self._data is not None:
@@ -162,6 +162,7 @@ class NodeProcess:
         self._pg = self._node = self._http = self._transport = self._body = self._data = None
 
     async def _open_node(self, body: ServerBody) -> Node:
+        from txndb.cluster.identity import SPOKEN
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions
 
@@ -171,6 +172,7 @@ class NodeProcess:
             host_id=host_id(),
             limits=self._limits,
             settings=dict(config.settings),
+            speaks=min(config.hold_version or SPOKEN, SPOKEN),
         )
         return await Node.open(body, options)
 
@@ -186,6 +188,7 @@ class NodeProcess:
         return await self._bind("sql", listener, self._pg.start)
 
     async def _start_http(self, node: Node, listener: Listener) -> str:
+        from txndb.console.pages import Console
         from txndb.server.http import HttpServer, HttpSource
 
         transport = self._transport
@@ -194,20 +197,36 @@ class NodeProcess:
             lambda: self.serving,
             node.status,
             lambda: {**node.metrics(), **transport.metrics(), **self._metrics()},
+            node.health.why_not_serving,
+            Console(node, LAST_LINES),
         )
         self._http = HttpServer(source)
         return await self._bind("http", listener, self._http.start)
 
     async def _bind(self, name: str, listener: Listener, start: Callable[[str, int], Awaitable[int]]) -> str:
         """Start a listener; its address. A default port that is taken gives way to a free one."""
-        try:
-            port = await start(listener.host, listener.port)
-        except OSError as e:
-            if not (listener.fallback and e.errno == errno.EADDRINUSE):
-                where = f"{listener.host}:{listener.port}"
-                raise StoreError(f"cannot listen on --{name} {where}: {errno_text(e)}") from None
-            port = await start(listener.host, 0)
-        return join_address(listener.host, port)
+        given = [listener.port] if listener.port else []
+        ports = given if given and not listener.fallback else [*given, *lasting_ports(), 0]
+        while True:
+            port = ports.pop(0)
+            try:
+                return join_address(listener.host, await start(listener.host, port))
+            except OSError as e:
+                if not ports or e.errno != errno.EADDRINUSE:
+                    where = f"{listener.host}:{listener.port}"
+                    raise StoreError(f"cannot listen on --{name} {where}: {errno_text(e)}") from None
+
+    def _others(self, node: Node, rpc: str) -> list[str]:
+        """--join without this node's own address, so that all nodes may be given one list."""
+        own = {rpc, self._advertised(rpc)}
+        host, port = parse_address(rpc)
+        if host in ("0.0.0.0", "127.0.0.1", "localhost"):
+            own |= {f"localhost:{port}", f"127.0.0.1:{port}"}
+        others = [address for address in self.config.join if address not in own]
+        if self.config.join and not others and not node.cluster_id:
+            hint = "Name a member of the cluster, or leave --join out to found a new one."
+            raise ConfigError(f"--join {self.config.join[0]} is this node's own address", hint=hint)
+        return others
 
     def _advertised(self, rpc: str) -> str:
         """The address peers are told: --advertise, else where we listen, with this host's name for a wildcard."""
@@ -219,7 +238,8 @@ class NodeProcess:
 
     def _metrics(self) -> dict[str, float]:
         connections = self._pg.connection_count if self._pg is not None else 0
-        return {"txndb_serving": float(self.serving), "txndb_sql_connections": float(connections)}
+        serves = self.serving and self._node is not None and not self._node.health.why_not_serving()
+        return {"txndb_serving": float(serves), "txndb_sql_connections": float(connections)}
 
     def _ready_info(self, sql: str, rpc: str, http: str, status: dict[str, Any]) -> ReadyInfo:
         cluster_id = status.get("cluster_id", "")

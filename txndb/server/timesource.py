@@ -5,8 +5,7 @@ Three sources of the error (rule T1):
 - `kernel` – `adjtimex(2)`: the kernel's `maxerror`, which its time daemon keeps and which grows by 500 ppm between
   updates. Where the kernel does not say that it is synchronised there is no bound: `UNBOUNDED_US`.
 - `auto` (default) – zero while every member runs on one host, hence on one clock; `leave_host()` is called before a
-member
-  on another host is admitted, and from then on it is `kernel`.
+  member on another host is admitted, and from then on it is `kernel`.
 
 Invariants: 1. `monotonic_us` never steps and counts suspended time. 2. A source never reports less than the error it
 can vouch for: not knowing is `UNBOUNDED_US`, never zero.
@@ -74,7 +73,9 @@ class KernelClock:
         state = self._adjtimex(ctypes.byref(timex))
         if state < 0 or state == _TIME_ERROR or timex.status & _STA_UNSYNC:
             return UNBOUNDED_US
-        return int(timex.maxerror)
+        # systemd-timesyncd sets maxerror to 0 when it hands the kernel an offset that is still to be slewed away.
+        unit = 1000 if timex.status & _STA_NANO else 1
+        return int(timex.maxerror + -(-abs(timex.offset) // unit))
 
 
 class SystemTime:

@@ -9,9 +9,11 @@ from typing import Final
 import click
 import msgspec
 
+from txndb.console.drawings import traces_file
 from txndb.errors import ProtocolError
 from txndb.sim import replay as replays
 from txndb.sim.canaries import must_be_known
+from txndb.sim.drawn import traced
 from txndb.sim.options import FAULTS, NODES_MAX, NODES_MIN, SQL_WORKLOADS, WORKLOADS, WorldOptions
 from txndb.sim.run import NODE_PARTS, Request, commit, replay_of, run_options, run_seeds, shrunk
 from txndb.sim.world import Report
@@ -61,7 +63,13 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
 )
 @click.option("--jobs", type=click.IntRange(1), default=1, help="Seeds to run at the same time.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON object per seed.")
-@click.option("--trace", is_flag=True, help="Print the story of the run.")
+@click.option(
+    "--trace",
+    is_flag=False,
+    flag_value="-",
+    metavar="[FILE]",
+    help="Print the story of the run; or draw its statements into an HTML file.",
+)
 @click.option("--pdb", "debug", is_flag=True, help="Stop the world at a violation, in the debugger.")
 @click.option("--shrink", is_flag=True, help="Make a failing run smaller before it is shown and saved.")
 @click.option(
@@ -83,7 +91,7 @@ def command(
     canary: tuple[str, ...],
     jobs: int,
     as_json: bool,
-    trace: bool,
+    trace: str | None,
     debug: bool,
     shrink: bool,
     save: Path | None,
@@ -98,13 +106,20 @@ def command(
         canaries=canary,
         parts=parts,
     )
-    show = Show(as_json=as_json, trace=trace, shrink=shrink, save=save)
+    page = Path(trace) if trace and trace != "-" else None
+    if page and (seeds or replay):
+        raise click.UsageError("--trace FILE draws one run: give --seed.")
+    show = Show(as_json=as_json, trace=trace == "-", shrink=shrink, save=save)
     if replay is not None:
         failed = _replay(replay, show, debug)
     elif seeds is None:
         options = request.options(seed)
         show.head(f"seed {seed} commit {commit()}", options)
-        report, story = run_options(options, parts, echo=trace, debug=debug)
+        report, story = (
+            _drawn(page, options, parts)
+            if page
+            else run_options(options, parts, echo=show.trace, debug=debug)
+        )
         failed = show.result(options, parts, report, story, request.replay_line(seed))
     else:
         show.head(f"seeds {seeds[0]}-{seeds[-1]} commit {commit()}", None)
@@ -116,6 +131,17 @@ def command(
 
 
 sim = command
+
+
+def _drawn(page: Path, options: WorldOptions, parts: str) -> tuple[Report, list[str]]:
+    """Run, and write the page."""
+    with traced() as traces:
+        report, story = run_options(options, parts, echo=True)
+    try:
+        page.write_text(traces_file(f"Seed {report.seed}: {options.workload}", traces, story), "utf-8")
+    except OSError as error:
+        raise click.FileError(str(page), error.strerror) from None
+    return report, story
 
 
 def _replay(path: Path, show: Show, debug: bool) -> int:

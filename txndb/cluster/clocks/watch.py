@@ -82,6 +82,8 @@ class ClockWatch:
         """The other members that may lead, by their last answers."""
         self.full: dict[NodeId, None] = {}
         """Those without room for data."""
+        self.heard_us: dict[NodeId, int] = {}
+        """When each has answered last (monotonic)."""
 
     async def look(self, others: list[Member], host_id: str | None) -> None:
         """Ask the other members, and fence or unfence this node's clock. Takes at most twice `CALL_TIMEOUT_US`.
@@ -91,6 +93,7 @@ class ClockWatch:
         span_us = 2 * self._clock.error_bound_us
         answers = await asyncio.gather(*[compare(self._body, address, span_us) for address in addresses])
         found = [told for told in answers if told is not None and told[0].node in hosts]
+        self.heard_us.update({theirs.node: self._body.time.monotonic_us() for theirs, _ in found})
         self.full = {theirs.node: None for theirs, _ in found if not theirs.has_room}
         self.serving = {theirs.node: None for theirs, _ in found if theirs.serves and theirs.has_room}
         votes = {

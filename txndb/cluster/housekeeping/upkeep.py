@@ -53,6 +53,7 @@ class Upkeep:
         self._handles: dict[str, asyncio.TimerHandle] = {}
         self._stopped = False
         self._clock_watch = ClockWatch(node.body, node.clock)
+        self.heard_us = self._clock_watch.heard_us
         self._comparing = False
         self.growth = Growth(node)
         self.garbage = Collector(node)

@@ -20,7 +20,6 @@ from txndb.cluster.wire.messages import JoinRequest, JoinResponse
 from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.txn.routing import RangeCache
 
-START_TIMEOUT_US: Final = 60_000_000
 JOIN_TIMEOUT_US: Final = 10_000_000
 CHECK_TIMEOUT_US: Final = 1_000_000
 JOIN_PAUSE_S: Final = 0.2
@@ -41,8 +40,7 @@ class JoiningNode(BoundNode, Protocol):
 
 
 async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool = False) -> JoinResponse:
-    """Ask any of the addresses, until one answers or the bound is over (`UnavailableError`)."""
-    deadline_us = node.body.time.monotonic_us() + START_TIMEOUT_US
+    """Ask any of the addresses, until one answers."""
     complaints: dict[str, str] = {}
     while True:
         for address in addresses:
@@ -54,8 +52,6 @@ async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool 
                 if complaints.get(address) != error.message:  # each reason once, not five times a second
                     complaints[address] = error.message
                     node.body.event(f"cannot join through {address} yet: {error.message}")
-        if node.body.time.monotonic_us() > deadline_us:
-            raise UnavailableError(f"no member answers at {', '.join(addresses)}")
         await asyncio.sleep(JOIN_PAUSE_S)
 
 

@@ -41,7 +41,6 @@ METHOD = "whereabouts"
 ASK_TIMEOUT_US = 1_000_000
 SILENCE_US = 5_000_000
 """How long a node on a new host waits for members that do not answer while others are here."""
-BOUND_US = 60_000_000
 PAUSE_S = 0.2
 
 
@@ -100,8 +99,7 @@ def _here(host: WanderingNode, members: list[Member]) -> Whereabouts:
 
 
 async def find_out(host: WanderingNode, join: list[str]) -> None:
-    """Return when the node may use its clock; then it is trusted, and its host remembered. Raises `UnavailableError` or
-    `StoreError` when that cannot be within `BOUND_US`."""
+    """Return when the node may use its clock; then it is trusted, and its host remembered."""
     body, here = host.body, host.options.host_id
     moved = host.identity.host_id not in (None, here)
     began_us = body.time.monotonic_us()
@@ -123,11 +121,6 @@ async def find_out(host: WanderingNode, join: list[str]) -> None:
                     break  # who moved and may not serve would else keep the others from starting
         elif not moved or not silent or ((answers or _holds_all(host)) and waited_us > SILENCE_US):
             break
-        if waited_us > BOUND_US:
-            raise problem or UnavailableError(
-                "this data directory was used on another host, and no member says that it is on this one too",
-                hint="Start the other members: they must be reached before this node's clock can be trusted.",
-            )
         await asyncio.sleep(PAUSE_S)
     if host.identity.host_id != here:
         await host.remember(msgspec.structs.replace(host.identity, host_id=here))

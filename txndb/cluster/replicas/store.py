@@ -22,6 +22,7 @@ from typing import Any, Final, Protocol
 from txndb.clock import Clock
 from txndb.cluster.body import Body
 from txndb.cluster.options import RaftOptions
+from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.errors import CorruptionError, InternalError, StoreError, TxndbError
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId
@@ -195,6 +196,9 @@ class Store:
         """As last looked at by `look_at_disk`."""
         self.flush_count = 0
         self.applied_count = 0
+        self.elections_won = self.leases_lost = 0
+        self.free_bytes = body.log_disk.free_bytes()
+        self.recorder: Recorder | None = None
 
     @property
     def has_room(self) -> bool:
@@ -263,6 +267,8 @@ class Store:
             return api.NotLeaseholder(range_id, ReplicaId(0))
         replica = slot.replica
         try:
+            if self.recorder is not None:
+                return self.recorder.handle(replica, request, handle)
             return replica.handle(request, handle)
         finally:
             if replica.out:
@@ -312,6 +318,8 @@ class Store:
             self._carry_out(slot)
 
     def _carry_out(self, slot: Slot) -> None:
+        if self.recorder is not None:
+            self.recorder.look_at(slot.replica)
         out = slot.replica.out
         while out:
             outputs = out[:]
@@ -478,6 +486,8 @@ class Store:
             return
         self._flushing = True
         self.flush_count += 1
+        if self.recorder is not None:
+            self.recorder.on_flush([slot.replica.range_id for slot, _ in batch])
         future = asyncio.ensure_future(self.body.log_io.run(pending.run))
         future.add_done_callback(lambda done: self._on_flushed(done, pending, batch, waiters))
 
@@ -496,6 +506,8 @@ class Store:
             return
         self._flushing = False
         self.log.end_flush(pending)
+        if self.recorder is not None:
+            self.recorder.on_flushed()
         self._on_durable(batch, waiters)
         self._pump()
 
@@ -510,7 +522,11 @@ class Store:
         """What follows durability, in order: roles, send, apply."""
         replica = slot.replica
         if ready.soft_state is not None:
+            before = replica.leaseholder
             replica.on_soft_state(ready.soft_state)
+            if replica.leaseholder is not before:
+                self.elections_won += replica.leaseholder is not None
+                self.leases_lost += before is not None and not before.frozen  # else it was handed over
             if replica.out:
                 self._carry_out(slot)
         if ready.messages:
@@ -709,8 +725,8 @@ class Store:
         """Proposals are refused before the reserve is touched; it is set aside again when there is room (P1)."""
         try:
             await self.body.log_io.run(self.log.refill_reserve)
-            is_left, for_entries = await self.body.log_io.run(
-                lambda: (self.log.has_room(), self.log.can_grow())
+            is_left, for_entries, self.free_bytes = await self.body.log_io.run(
+                lambda: (self.log.has_room(), self.log.can_grow(), self.log.disk.free_bytes())
             )
         except OSError as error:
             self.body.fatal(error)

@@ -59,6 +59,10 @@ class Calls:
         """Number calls from here on so that no answer to an earlier process is taken for one of ours."""
         self._number = incarnation << INCARNATION_SHIFT
 
+    @property
+    def next_number(self) -> int:
+        return self._number + 1
+
     # -- sending -------------------------------------------------------------------------------------------
 
     def send(self, to: NodeId, item: Any) -> None:

@@ -120,6 +120,10 @@ class Guard:
         else:
             self.interrupt(error)
 
+    def hold_off(self) -> None:
+        """The running statement has had its effect: the little that is left of it is not interrupted."""
+        self._task = None
+
     def end(self, error: SessionTimeoutError) -> None:
         """From another task: the running statement ends with this, and so does every later one."""
         self._end = error

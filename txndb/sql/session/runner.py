@@ -95,7 +95,7 @@ class QueryRunner:
                 return await self._transactions.autocommit(lambda own: self.run(own, source, params))
             if found.locks:  # a volatile function fails only if it does write
                 block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
-        columns = promised_columns(found, source)
+        columns, source.plan = promised_columns(found, source), found.plan
         if not found.read_only and (self._queries.cursors or self._queries.portals):
             await self.settle(block)
         x = self._context.exec_context(block, catalog, ())

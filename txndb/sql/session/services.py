@@ -24,7 +24,9 @@ from txndb.sql.session.notifications import (
     notification_functions,
 )
 from txndb.sql.session.others import Sessions, session_functions
+from txndb.sql.session.statements import Statements
 from txndb.txn.api import KV
+from txndb.txn.tracing import Span
 
 PROCESSES_MAX: Final = (1 << 20) - 1
 NODES_TOLD_APART: Final = 1 << 11
@@ -56,11 +58,18 @@ class Admin(Protocol):
     async def open_location(self, address: str) -> Location:
         """Where backups are."""
 
+    async def record(self, statement: int, *, on: bool) -> list[Span]:
+        """Begin or end recording on all nodes, for a statement that is traced; at the end, what they have recorded."""
+
 
 class NoAdmin:
     """Where there are no ranges (tests): the statements say so."""
 
     cluster_name = ""
+
+    async def record(self, statement: int, *, on: bool) -> list[Span]:
+        """There is nothing below the statement."""
+        return []
 
     async def open_location(self, address: str) -> Location:
         """Refused."""
@@ -168,6 +177,7 @@ class SqlServices:
         ):
             self.virtual.register_function(function)
         self.sessions = Sessions()
+        self.statements = Statements(kv.limits.slow_statement_us)
         self.notifications = Notifications(kv)
         self.admin: Admin = admin if admin is not None else NoAdmin()
         self.server_version = server_version

@@ -164,11 +164,12 @@ class Session:
 
     async def _run(self, source: Source, params: Sequence[object]) -> Result:
         """One statement, in whatever transaction there is."""
-        block = self.transactions.current
+        block, result, began_us = self.transactions.current, None, self.services.wall_us()
         try:
             if block is not None and block.failed:
                 self._refuse_failed(source)
-            return await self._run_in(block, source, params)
+            result = await self._run_in(block, source, params)
+            return result
         except TxndbError as error:
             self.planner.locate(source, error)
             if block is None:
@@ -177,6 +178,13 @@ class Session:
         except RecursionError:
             deep = sql_error("54001", "stack depth limit exceeded")
             raise (deep if block is None else await self.transactions.failed(deep)) from None
+        finally:
+            self._count(source, began_us, failed=result is None)
+
+    def _count(self, source: Source, began_us: int, *, failed: bool) -> None:
+        self.services.statements.count(
+            source.text, source.plan, max(0, self.services.wall_us() - began_us), failed
+        )
 
     async def _run_in(self, block: Block | None, source: Source, params: Sequence[object]) -> Result:
         """In `block`, or in a transaction of its own."""
@@ -395,7 +403,12 @@ class Session:
         if not final and self.transactions.current is None and not stands_apart(node):
             self.transactions.open_implicit()
         if max_rows and isinstance(node, ast.Query):
-            return await self._read_first(portal, node, max_rows)
+            first = None
+            try:
+                first = await self._read_first(portal, node, max_rows)
+                return first
+            finally:
+                self._count(source, self.guard.began_us, failed=first is None)
         portal.done = True
         if isinstance(node, ast.Execute):  # the name may mean another statement by now
             must_fit(self.utilities.columns(self, node), portal.columns)

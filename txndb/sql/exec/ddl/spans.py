@@ -64,7 +64,7 @@ def split_keys(
     return keys
 
 
-def key_text(catalog: Catalog, table: TableDesc, key: bytes) -> str | None:
+def key_text(catalog: Catalog, key: bytes) -> str | None:
     """A range boundary for people: NULL at the ends of the key space, `/table/index/values` inside."""
     place = decode_table_prefix(key)
     if place is None:

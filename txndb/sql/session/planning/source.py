@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from txndb.limits import PARAMETERS_MAX
 from txndb.sql.parse import ast
 from txndb.sql.parse.normalize import Normalized, normalize
+from txndb.sql.plan.physical import Plan
 
 if TYPE_CHECKING:
     from txndb.sql.session.api import ColumnInfo
@@ -33,6 +34,7 @@ class Source:
         "normalized",
         "offset",
         "param_types",
+        "plan",
         "sql",
         "text",
         "told",
@@ -53,6 +55,8 @@ class Source:
         self.literals: tuple[Any, ...] = normalized.literals if normalized is not None else ()
         self.offset = offset
         self.empty = False
+        self.plan: Plan | None = None
+        """By which it ran last."""
         self.absent_params = 0
         """How many parameters the text has that nobody gives: none may occur in the simple protocol."""
         self.client_params = False

@@ -156,6 +156,7 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
             message = "versions since the latest backup were collected: an increment would miss deletions"
             raise sql_error("72000", message, hint=_TAKE_FULL) from None
         raise
+    session.guard.hold_off()
     expired = make_timestamp(max(0, physical_us(at) - kv.limits.backup_hold_us))
     await _release(holds, 0, at if "no_hold" in dict(node.options) else at - 1, expired)
     return backup

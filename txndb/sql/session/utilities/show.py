@@ -30,11 +30,11 @@ async def show_ranges(
     """SHOW RANGES."""
     with reading(session.services, block) as used:
         catalog = await used.noting_catalog()
-    table, start, end = span_of(catalog, session.context.info, node.name, node.kind)
+    _, start, end = span_of(catalog, session.context.info, node.name, node.kind)
     rows: list[tuple[Any, ...]] = []
     for range_id, low, high, leader, replicas in await session.services.admin.ranges(start, end):
         names = "{" + ",".join(str(r) for r in replicas) + "}"
-        rows.append((range_id, key_text(catalog, table, low), key_text(catalog, table, high), leader, names))
+        rows.append((range_id, key_text(catalog, low), key_text(catalog, high), leader, names))
     return Result(f"SHOW {len(rows)}", RANGES_COLUMNS, rows)
 
 

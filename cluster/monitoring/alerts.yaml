@@ -1,0 +1,58 @@
+# For Prometheus's rule_files. Scrape each node's --http address in a job named txndb.
+groups:
+  - name: txndb
+    rules:
+      - alert: TxndbNodeDown
+        expr: up{job="txndb"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer, or waits for other members to start"
+      - alert: TxndbNotServing
+        expr: txndb_serving == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve; /healthz says why"
+      - alert: TxndbRangesWithoutQuorum
+        expr: txndb_ranges_without_quorum > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} sees ranges that answer nothing; bring their nodes back"
+      - alert: TxndbRangesShortOfReplicas
+        expr: txndb_ranges_short_of_replicas > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} sees ranges that one more lost node would stop"
+      - alert: TxndbDiskFull
+        expr: txndb_disk_has_room == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} takes no new data"
+      - alert: TxndbDiskFillsUp
+        expr: predict_linear(txndb_disk_free_bytes[1h], 6 * 3600) < 1e9
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} will have no room within six hours"
+      - alert: TxndbClockInDoubt
+        expr: txndb_clock_trusted == 0 or txndb_clock_error_seconds > 0.04
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a clock error that stops it, or soon will; check its time daemon"
+      - alert: TxndbLeasesLost
+        expr: changes(txndb_leases_lost_total[10m]) > 3
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps losing leases; check its network and disk"
+      - alert: TxndbSlowStatements
+        expr: rate(txndb_statements_slow_total[5m]) > 0.05 * rate(txndb_statements_total[5m])
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is slow for one statement in twenty"

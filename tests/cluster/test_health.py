@@ -1,0 +1,95 @@
+"""What nodes say of themselves when others are gone, and how they wait for them."""
+
+import pytest
+
+from tests.cluster.leaseworld import bury_worlds, leased
+from txndb.sql.session.statements import KINDS_MAX, Statements, for_log
+
+
+@pytest.fixture
+def world():
+    yield leased()
+    bury_worlds()
+
+
+def logged(world, text):
+    return [line for line in world.network.trace.story if " n1 " in line.replace(":", " ") and text in line]
+
+
+def test_health_follows_the_quorum(world):
+    node = world.node(1)
+
+    def state():
+        world.wait(8)
+        metrics = node.metrics()
+        counts = metrics["txndb_ranges_short_of_replicas"], metrics["txndb_ranges_without_quorum"]
+        return node.health.why_not_serving(), *map(bool, counts)
+
+    assert state() == ("", False, False)
+    world.hosts[1].kill()
+    assert state() == ("", True, False)
+    world.pause(3)  # its connections stay
+    assert state() == ("the catalogue's range has no quorum", True, True)
+    world.resume(3)
+    world.hosts[1].start()
+    assert state() == ("", False, False)
+    assert (
+        len(logged(world, "ranges without a quorum")) == len(logged(world, "all ranges have a quorum")) == 1
+    )
+    assert logged(world, "leases lost: 1") and logged(world, "elections won")
+
+
+def test_a_full_disk_is_not_healthy(world):
+    disk = world.node(1).body.log_disk
+    disk.capacity_bytes -= disk.free_bytes() - 200_000
+    world.wait(3)
+    assert world.node(1).health.why_not_serving() == "the disk is full"
+
+
+@pytest.mark.parametrize("rebooted", [False, True])
+def test_after_a_full_stop_a_node_waits_as_long_as_it_takes(world, rebooted):
+    for host in world.hosts:
+        host.kill()
+    world.hosts[0].moves += rebooted
+    world.hosts[0].start()
+    for _ in range(3):
+        world.wait(45)
+    assert logged(world, "starting: waiting for node 2 (")
+    for host in world.hosts[1:]:
+        host.start()
+    world.wait(20)
+    assert world.at(1, "TABLE t") == [(1, 10)]
+
+
+def test_a_trace_shows_locks_prepares_log_rounds_and_syncs(world):
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (2)", "INSERT INTO t VALUES (2, 20)")
+    holder = world.connect(3)
+    world.execute(holder, "BEGIN", "UPDATE t SET v = 0 WHERE k = 1")
+    traced = world.start(
+        world.connect_later(2, "EXPLAIN (ANALYZE, TRACE) UPDATE t SET v = 1 WHERE k IN (1, 2)")
+    )
+    world.wait(0.5)
+    world.execute(holder, "COMMIT")
+    lines = [line for (line,) in world.finish(traced) if line.startswith("node")]
+    assert max(float(line.split()[3]) for line in lines if line.endswith("Get lock wait")) > 400
+    assert sum(line.endswith("Prepare log round") for line in lines) == 2
+    assert len({line.split()[1] for line in lines if line.endswith("sync")}) >= 2
+    assert not [line for line in lines if "OnePhase" in line]  # the holder's
+    assert [world.node(n).store.recorder for n in (1, 2, 3)] == [None] * 3
+
+
+def test_a_slow_statement_is_one_line_without_its_constants(world):
+    world.at(1, "SELECT pg_sleep(1.5),\n'secret'")
+    (line,) = logged(world, "slow statement")
+    assert "pg_sleep" in line and "secret" not in line
+    assert (
+        for_log("""x "it's" E'a\\'b' 'c''d' $q$e$q$ $1 t2 3.5 -- it's\n\x1b 'f""")
+        == """x "it's" ? ? ? $1 t2 ? ? ? ?"""
+    )
+
+
+def test_rare_statements_make_room_and_costly_ones_stay():
+    statements = Statements(10**9)
+    for number in range(3 * KINDS_MAX):
+        statements.count(str(number), None, 1 if number else 1000, False)
+    assert "0" in statements.by_text and len(statements.by_text) <= KINDS_MAX

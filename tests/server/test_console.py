@@ -1,0 +1,128 @@
+"""The console of a real cluster, in Chromium. With TXNDB_PICTURE=docs/console.png it makes the README's picture."""
+
+import json
+import os
+import re
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import psycopg
+import pytest
+import yaml
+from click.testing import CliRunner
+from selenium import webdriver
+from selenium.webdriver import ActionChains, Keys
+from selenium.webdriver.support.wait import WebDriverWait
+
+from txndb.sim.cli import command as sim
+from txndb.tools.bench import run_bench
+from txndb.tools.localcluster import LocalCluster, wait_replicated
+
+pytestmark = pytest.mark.process
+HOSTILE = "<img src=x onerror=alert(1)>"
+FILES = Path(__file__).parents[2] / "cluster"
+
+
+@pytest.fixture(scope="module")
+def browser():
+    if not shutil.which("chromedriver"):
+        pytest.skip("Chromium is not installed (Debian: chromium-driver)")
+    options = webdriver.ChromeOptions()
+    for option in ("--headless", "--no-sandbox", "--disable-dev-shm-usage", "--window-size=1100,820"):
+        options.add_argument(option)
+    options.add_argument("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+    with webdriver.Chrome(options, webdriver.ChromeService(shutil.which("chromedriver"))) as driver:
+        yield driver
+
+
+def shows(browser, *texts):
+    """Without a reload: the page keeps itself fresh."""
+    text = "return document.body?.innerText ?? ''"
+    WebDriverWait(browser, 60, 0.05).until(
+        lambda _: all(one in browser.execute_script(text) for one in texts), texts
+    )
+    assert not browser.find_elements("css selector", "img")
+
+
+def press(browser, *keys):
+    ActionChains(browser).send_keys(*keys).perform()
+
+
+def look_at_work(browser, cluster, home):
+    with psycopg.connect(cluster.nodes[0].url, autocommit=True) as conn, ThreadPoolExecutor() as pool:
+        conn.execute(f'CREATE TABLE "{HOSTILE}" (k text PRIMARY KEY)')
+        conn.execute(f"ALTER TABLE \"{HOSTILE}\" SPLIT AT VALUES ('{HOSTILE}')")
+        conn.execute(f"EXPLAIN (ANALYZE, TRACE) INSERT INTO \"{HOSTILE}\" VALUES (''), ('z')")
+        press(browser, Keys.TAB, Keys.TAB, Keys.ENTER)
+        shows(browser, f"_pkey/{HOSTILE}", "1, 2, 3")
+        with psycopg.connect(cluster.nodes[1].url, application_name=HOSTILE) as holder:
+            holder.execute(f'DELETE FROM "{HOSTILE}"')
+            pool.submit(conn.execute, f"DELETE FROM \"{HOSTILE}\" WHERE k = 'z'")
+            browser.get(home + "sessions")
+            shows(browser, f"{holder.info.backend_pid}\tidle in transaction", HOSTILE)
+    browser.get(home + "statements")
+    press(browser, *[Keys.TAB] * 9, Keys.ENTER)
+    shows(browser, "(rows=")
+    browser.execute_script("return refresh()")
+    assert browser.execute_script("return document.activeElement.parentElement.open")
+    for page, text in (
+        ("traces", "Prepare log round"),
+        ("jobs", "None is running"),
+        ("logs", "elections won"),
+    ):
+        browser.get(home + page)
+        shows(browser, text)
+
+
+def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):
+    with LocalCluster(tmp_path, 3) as cluster:
+        wait_replicated(cluster.nodes)
+        home = f"http://{cluster.nodes[0].info.http}/"
+        if picture := os.environ.get("TXNDB_PICTURE"):
+            run_bench("bank", [cluster.nodes[0].url], 8, 30, 1000)
+        browser.get(home)
+        shows(browser, "Throughput", cluster.nodes[2].info.rpc)
+        colours = set()
+        for scheme in ("dark", "light"):
+            browser.execute_cdp_cmd(
+                "Emulation.setEmulatedMedia",
+                {"features": [{"name": "prefers-color-scheme", "value": scheme}]},
+            )
+            colours.add(browser.execute_script("return getComputedStyle(document.body).backgroundColor"))
+        assert len(colours) == 2
+        if picture:
+            browser.save_screenshot(picture)
+        look_at_work(browser, cluster, home)
+        assert browser.get_log("browser") == []
+        with pytest.raises(HTTPError, match="403"):
+            urlopen(Request(home, headers={"Host": "elsewhere.example"}))
+        browser.get(home + "ranges")
+        for node in cluster.nodes[1:]:
+            node.kill()
+        shows(browser, "not serving", "1, 2 (away), 3 (away)")
+        with pytest.raises(HTTPError, match="503"):
+            urlopen(home + "healthz")
+
+
+def test_a_simulated_run_is_drawn_and_stays_the_same_run(browser, tmp_path):
+    asked = ["--seed", "3", "--seconds", "1", "--workload", "bank", "--faults", "none", "--json"]
+    runs = [
+        CliRunner().invoke(sim, [*asked, *more]) for more in ((), ("--trace", str(tmp_path / "run.html")))
+    ]
+    assert len({json.loads(run.output)["trace_hash"] for run in runs}) == 1
+    browser.get((tmp_path / "run.html").as_uri())
+    shows(browser, "COMMIT", "log round", "sync", "commit wait", "Story")
+
+
+def test_alerts_and_dashboard_name_metrics_that_there_are(tmp_path):
+    (group,) = yaml.safe_load((FILES / "monitoring/alerts.yaml").read_text())["groups"]
+    panels = json.loads((FILES / "monitoring/dashboard.json").read_text())["panels"]
+    asked = " ".join(one["expr"] for one in (*group["rules"], *(panel["targets"][0] for panel in panels)))
+    with (
+        LocalCluster(tmp_path, 1) as cluster,
+        urlopen(f"http://{cluster.nodes[0].info.http}/metrics") as page,
+    ):
+        assert set(re.findall(r"(?:txndb|process)_\w+", asked)) <= set(page.read().decode().split())

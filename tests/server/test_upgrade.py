@@ -1,0 +1,94 @@
+"""From the first release to this one, node by node under load, and back. That release is taken from git's history."""
+
+import subprocess
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+import txndb
+from txndb.cluster.identity import SPOKEN
+from txndb.errors import StoreError
+from txndb.testing.cluster import free_port
+from txndb.tools.localcluster import LocalNode, wait_replicated
+
+RELEASE = "10eb2f9"
+
+
+@pytest.fixture
+def old(tmp_path):
+    """What makes a node run the old code."""
+    done = subprocess.run(
+        ["git", "archive", RELEASE, "txndb"], cwd=Path(__file__).parents[2], capture_output=True
+    )
+    if done.returncode:
+        pytest.skip(f"commit {RELEASE} is not in this copy's history")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=done.stdout, check=True)
+    return {"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"}
+
+
+def until(done):
+    deadline_s = time.monotonic() + 90
+    while not done():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.02)
+
+
+def write_pairs(url, acknowledged, over):
+    """Each over two ranges."""
+    key = 0
+    while not over.wait(0.01):
+        key += 1
+        with suppress(txndb.OperationalError), txndb.connect(url, autocommit=True) as conn:
+            conn.execute("INSERT INTO t VALUES (%s, 'a'), (%s, 'b')", (key, -key))
+            acknowledged.append(key)
+            assert conn.execute("SELECT sum(k) FROM t WHERE v || 'x' <> 'c'").fetchall() == [(0,)]
+
+
+@pytest.mark.process
+def test_up_and_back(old, tmp_path):
+    nodes, acknowledged, over = {}, [], threading.Event()
+    with ExitStack() as stack:
+
+        def run(number, environment, *options):
+            if number in nodes:
+                assert nodes[number].stop() == 0
+            others = [node.info.rpc for node in nodes.values() if node.number != number]
+            ports = {
+                name: f"127.0.0.1:{free_port()}" for name in ("sql", "rpc", "http") if number not in nodes
+            }
+            nodes[number] = node = LocalNode(
+                number, tmp_path / str(number), options, environment=environment, **ports
+            )
+            stack.callback(node.kill)
+            node.spawn(others)
+            node.wait_ready(90)
+
+        def roll(numbers, *how):
+            for number in numbers:
+                run(number, *how)
+                until(lambda goal=len(acknowledged) + 3: load.done() or len(acknowledged) >= goal)
+
+        for number in (1, 2, 3):
+            run(number, old)
+        wait_replicated(list(nodes.values()))
+        url = "txndb://" + ",".join(node.info.sql for node in nodes.values())
+        with txndb.connect(url, autocommit=True) as conn:
+            conn.execute("CREATE TABLE t (k int PRIMARY KEY, v text); CREATE INDEX ON t (v)")
+            conn.execute("ALTER TABLE t SPLIT AT VALUES (0)")
+        load = stack.enter_context(ThreadPoolExecutor()).submit(write_pairs, url, acknowledged, over)
+        stack.callback(over.set)
+        roll((1,), None, "--hold-version", "1")
+        roll((2, 3), None)
+        roll((3, 2, 1), old)
+        roll((1, 2, 3), None)
+        until(lambda: all(node.status()["cluster_version"] == SPOKEN for node in nodes.values()))
+        over.set()
+        load.result()
+        with pytest.raises(StoreError, match="identity is unreadable"):
+            run(3, old)
+        with txndb.connect(url) as conn:
+            assert {key for (key,) in conn.execute("SELECT k FROM t WHERE v = 'a'")} >= set(acknowledged)

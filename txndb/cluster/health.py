@@ -1,0 +1,123 @@
+"""Whether this node can serve, and what is wrong with the cluster as seen from here.
+
+A member is away when it has not answered for some seconds: a stopped process keeps its connections. Ranges are judged
+by where their replicas are, so that none is woken. Each trouble is logged when it begins, changes and ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from txndb.cluster.role import NodeRole
+from txndb.encoding.keys import TABLES
+from txndb.ids import NodeId
+from txndb.limits import REPLICATION_FACTOR
+from txndb.ranges.descriptor import RangeDescriptor
+
+LOOK_S: Final = 1.0
+SILENCE_US: Final = 5_000_000
+_NAMED_MAX: Final = 8
+_OVER: Final = {
+    "members": "all members answer",
+    "quorum": "all ranges have a quorum",
+    "replicas": "all ranges have their replicas",
+    "clock": "the clock is within the cluster's bound",
+}
+
+
+def _named(ranges: Sequence[RangeDescriptor]) -> str:
+    names = ", ".join(str(one.range_id) for one in ranges[:_NAMED_MAX])
+    return names + (f" and {len(ranges) - _NAMED_MAX} more" if len(ranges) > _NAMED_MAX else "")
+
+
+class Health:
+    """One node's. `heard_us`: when each member has answered last."""
+
+    def __init__(self, node: NodeRole, heard_us: Mapping[NodeId, int]) -> None:
+        self._node = node
+        self._heard_us = heard_us
+        self._connected_us: dict[NodeId, int] = {}
+        self.started = False
+        self.troubles: dict[str, str] = {}
+        self._elections = self._lost = 0
+
+    def present(self) -> set[NodeId]:
+        """The members that are not away."""
+        node, now_us = self._node, self._node.body.time.monotonic_us()
+        self._connected_us = {peer: self._connected_us.get(peer, now_us) for peer in node.live_peers}
+        last = {
+            peer: max(since_us, self._heard_us.get(peer, 0)) for peer, since_us in self._connected_us.items()
+        }
+        return {node.node, *(peer for peer, at_us in last.items() if now_us - at_us < SILENCE_US)}
+
+    def ranges(self) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
+        """Those without a quorum, and all that are short of replicas."""
+        present, wanted = self.present(), min(REPLICATION_FACTOR, len(self._node.all_members()))
+        counted = [
+            (one, len(present.intersection(one.nodes()))) for one in self._node.sender.cache.descriptors()
+        ]
+        return [one for one, n in counted if 2 * n <= len(one.replicas)], [
+            one for one, n in counted if n < wanted
+        ]
+
+    def why_not_serving(self) -> str:
+        """Empty if it can. A table's range without a quorum is no reason: no other node would do better."""
+        if any(one.start < TABLES for one in self.ranges()[0]):
+            return "the catalogue's range has no quorum"
+        if not self._node.clock.within_bound():
+            return "the clock is not within the cluster's bound"
+        return "" if self._node.store.has_room else "the disk is full"
+
+    async def watch(self) -> None:
+        """For as long as the node runs."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            before, self.troubles = self.troubles, self._troubles()
+            for name, over in _OVER.items():
+                if self.troubles.get(name) != before.get(name):
+                    self._node.body.event(self.troubles.get(name, over))
+            if "replicas" in self.troubles and not self._node.store.slots:
+                self._node.sender.client.ask_descriptors()  # what a node without replicas knows may be old
+            self._tell_of_leases()
+
+    def _troubles(self) -> dict[str, str]:
+        present, (stopped, short) = self.present(), self.ranges()
+        away = ", ".join(
+            f"node {m.node} ({m.address})" for m in self._node.all_members() if m.node not in present
+        )
+        found = {}
+        if away:
+            found["members"] = f"{'no answer from' if self.started else 'starting: waiting for'} {away}"
+        if stopped:
+            found["quorum"] = f"ranges without a quorum: {_named(stopped)}"
+        if short:
+            found["replicas"] = f"ranges short of replicas: {_named(short)}"
+        if not self._node.clock.within_bound():
+            found["clock"] = (
+                "the clock is not known to be within the cluster's bound: this node does not serve"
+            )
+        return found
+
+    def _tell_of_leases(self) -> None:
+        store = self._node.store
+        if store.leases_lost > self._lost:
+            self._node.body.event(f"leases lost: {store.leases_lost - self._lost}")
+        if store.elections_won > self._elections:
+            self._node.body.event(f"elections won: {store.elections_won - self._elections}")
+        self._elections, self._lost = store.elections_won, store.leases_lost
+
+    def metrics(self) -> dict[str, float]:
+        node, (stopped, short) = self._node, self.ranges()
+        return {
+            "txndb_members_away": len({one.node for one in node.all_members()} - self.present()),
+            "txndb_ranges_without_quorum": len(stopped),
+            "txndb_ranges_short_of_replicas": len(short),
+            "txndb_disk_free_bytes": node.store.free_bytes,
+            "txndb_clock_trusted": node.clock.within_bound(),
+            "txndb_clock_error_seconds": node.body.time.error_us() / 1e6,
+            "txndb_clock_bound_seconds": node.clock.error_bound_us / 1e6,
+            "txndb_elections_won_total": node.store.elections_won,
+            "txndb_leases_lost_total": node.store.leases_lost,
+        }

@@ -1,0 +1,63 @@
+"""Records what becomes of requests at a node while somebody traces. It only looks: a traced run is the same run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from txndb.ranges import api
+from txndb.ranges.leaseholder import Handle
+from txndb.ranges.replica import Replica
+from txndb.txn.tracing import SYNC, TRACED, WORK, Span
+
+
+class Recorder:
+    """Of all statements: which are the traced one's is known at its gateway only."""
+
+    def __init__(self, node: int, now_us: Callable[[], int]) -> None:
+        self._node = node
+        self.now_us = now_us
+        self.spans: list[Span] = []
+        self._open: dict[int, dict[Handle, Span]] = {}
+        """By range: the requests that are not answered yet, with what they do now."""
+        self._syncing: list[Span] = []
+
+    def begin(self, kind: str, range_id: int, request: api.Request, call: tuple[int, int] | None) -> Span:
+        """A span from now on, to be given to `end`."""
+        own = call is None or call[0] == self._node
+        return Span(
+            self._node, kind, type(request).__name__, range_id, self.now_us(), 0, TRACED.get() * own, call
+        )
+
+    def end(self, span: Span) -> None:
+        self.spans.append(replace(span, end_us=self.now_us()))
+
+    def handle(self, replica: Replica, request: api.Request, handle: Handle) -> api.Response | None:
+        """`replica.handle`, watched."""
+        span = self.begin(WORK, replica.range_id, request, handle if isinstance(handle, tuple) else None)
+        response = replica.handle(request, handle)
+        if response is None:
+            self._open.setdefault(replica.range_id, {})[handle] = span
+            self.look_at(replica)
+        else:
+            self.end(span)
+        return response
+
+    def look_at(self, replica: Replica) -> None:
+        """After a step of a replica: who has been answered, or waits for something else."""
+        waiting = self._open.get(replica.range_id)
+        if waiting:
+            reasons = replica.leaseholder.reasons() if replica.leaseholder is not None else {}
+            for handle, span in list(waiting.items()):
+                if reasons.get(handle) != span.kind:
+                    self.end(waiting.pop(handle))
+                    if handle in reasons:
+                        waiting[handle] = replace(span, kind=reasons[handle], start_us=self.now_us())
+
+    def on_flush(self, range_ids: list[int]) -> None:
+        self._syncing = [Span(self._node, SYNC, "", range_id, self.now_us(), 0) for range_id in range_ids]
+
+    def on_flushed(self) -> None:
+        while self._syncing:
+            self.end(self._syncing.pop())

@@ -1,0 +1,71 @@
+"""Switches the recorders of all nodes on for a traced statement, and collects what they have."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from txndb.cluster.replicas.recorder import Recorder
+from txndb.cluster.role import NodeRole
+from txndb.errors import TxndbError, UnavailableError
+from txndb.txn.recovery import gather
+from txndb.txn.tracing import Span
+
+METHOD: Final = "trace"
+CALL_TIMEOUT_US: Final = 2_000_000
+SPANS_MAX: Final = 5_000
+"""Of a node: then it stops recording."""
+KEPT_US: Final = 600_000_000
+"""For a gateway that does not come back."""
+
+Question = tuple[bytes, int, bool]
+"""The cluster, the statement, and whether it begins."""
+
+
+class Tracer:
+    """One node's."""
+
+    def __init__(self, node: NodeRole) -> None:
+        self._node = node
+        self._traced: dict[int, tuple[Recorder, int]] = {}
+        """By statement, with the time when it began."""
+
+    async def record(self, statement: int, *, on: bool) -> list[Span]:
+        node = self._node
+        question = msgspec.msgpack.encode((node.identity.cluster_id, statement, on))
+
+        async def ask(address: str) -> list[Span]:
+            try:
+                said = await node.body.transport.call(address, METHOD, question, CALL_TIMEOUT_US)
+                return msgspec.msgpack.decode(said, type=list[Span])
+            except (TxndbError, msgspec.DecodeError):
+                return []
+
+        parts = await gather([ask(one.address) for one in node.all_members() if one.node in node.live_peers])
+        return [span for part in (self._here(statement, on), *parts) for span in part]
+
+    def on_call(self, payload: bytes) -> bytes:
+        cluster_id, statement, on = msgspec.msgpack.decode(payload, type=Question)
+        if cluster_id != self._node.identity.cluster_id:
+            raise UnavailableError("a node of another cluster is here now")
+        return msgspec.msgpack.encode(self._here(statement, on))
+
+    def _here(self, statement: int, on: bool) -> list[Span]:
+        store, time = self._node.store, self._node.body.time
+        if on:
+            store.recorder = store.recorder or Recorder(self._node.node, time.wall_us)
+            self._traced[statement] = store.recorder, time.monotonic_us()
+            return []
+        recorder, _ = self._traced.pop(statement, (None, 0))
+        if not self._traced:
+            store.recorder = None
+        return recorder.spans[:SPANS_MAX] if recorder else []
+
+    def on_time(self) -> None:
+        """Called about once a second."""
+        for statement, (recorder, began_us) in list(self._traced.items()):
+            if len(recorder.spans) > SPANS_MAX and self._node.store.recorder is recorder:
+                self._node.store.recorder = None
+            if self._node.body.time.monotonic_us() - began_us > KEPT_US:
+                self._here(statement, False)

@@ -1,0 +1,86 @@
+"""How often and how long a node's statements have run: until their first rows, or until a COPY begins."""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from txndb.sql.plan.physical import Plan
+from txndb.txn.tracing import StatementTrace
+
+KINDS_MAX: Final = 500
+TEXT_CHARS: Final = 2000
+TRACES_KEPT: Final = 20
+BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
+"""Of the durations that are counted together: from 20 µs to an hour."""
+_CONSTANT: Final = re.compile(
+    r"""(?s)("[^"]*")|--[^\n]*|/\*.*?\*/|\b[eE]'(?:[^'\\]|\\.|'')*'?|(?:'[^']*'?)+"""
+    r"|(\$(?:[^\W\d]\w*)?\$).*?(?:\2|\Z)|(?<![\w$])\d[\w.]*"
+)
+
+
+class Tally(msgspec.Struct):
+    """Of the statements of one text."""
+
+    calls: int = 0
+    failures: int = 0
+    total_us: int = 0
+    longest_us: int = 0
+    plan: Plan | None = None
+
+
+def for_log(text: str) -> str:
+    """One line without constants, comments and control characters."""
+    line = " ".join(_CONSTANT.sub(lambda found: found[1] or "?", text).split())
+    return "".join(c if c.isprintable() else "?" for c in line)
+
+
+class Statements:
+    """One node's."""
+
+    def __init__(self, slow_us: int) -> None:
+        self.by_text: dict[str, Tally] = {}
+        self.durations = [0] * (len(BOUNDS_US) + 1)
+        self.traces: deque[StatementTrace] = deque(maxlen=TRACES_KEPT)
+        self.log: Callable[[str], None] = lambda line: None
+        self._slow_us = slow_us
+        self._total_us = self._failures = self._slow = 0
+
+    def count(self, text: str, plan: Plan | None, spent_us: int, failed: bool) -> None:
+        """One has ended."""
+        if len(text) > TEXT_CHARS:
+            text, plan = text[:TEXT_CHARS] + "…", None
+        tally = self.by_text.get(text) or self._new(text)
+        tally.calls += 1
+        tally.total_us += spent_us
+        tally.plan = plan
+        if spent_us > tally.longest_us:
+            tally.longest_us = spent_us
+        self._total_us += spent_us
+        self.durations[bisect(BOUNDS_US, spent_us)] += 1
+        if failed:
+            tally.failures += 1
+            self._failures += 1
+        if spent_us > self._slow_us:
+            self._slow += 1
+            self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
+
+    def _new(self, text: str) -> Tally:
+        if len(self.by_text) >= KINDS_MAX:
+            self.by_text = dict(
+                sorted(self.by_text.items(), key=lambda one: one[1].total_us)[KINDS_MAX // 2 :]
+            )
+        return self.by_text.setdefault(text, Tally())
+
+    def metrics(self) -> dict[str, float]:
+        return {
+            "txndb_statements_total": sum(self.durations),
+            "txndb_statement_seconds_total": self._total_us / 1e6,
+            "txndb_statements_failed_total": self._failures,
+            "txndb_statements_slow_total": self._slow,
+        }

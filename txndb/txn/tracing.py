@@ -1,0 +1,81 @@
+"""What a traced statement did at which node, and when. Spans travel between nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextvars import ContextVar
+from typing import Final
+
+import msgspec
+
+TRACED: Final = ContextVar("traced", default=0)
+"""The number of the statement that a task works for; 0: none that is traced."""
+STATEMENT, CALL, WORK, SYNC = "statement", "call", "work", "sync"
+LOG_ROUND: Final = "log round"
+
+
+class Span(msgspec.Struct, frozen=True):
+    """`kind` is one of those above, or what a leaseholder waited for. Times are by the node's own clock."""
+
+    node: int
+    kind: str
+    request: str
+    range_id: int
+    start_us: int
+    end_us: int
+    statement: int = 0
+    """Known at the gateway only."""
+    call: tuple[int, int] | None = None
+    """Of a request between nodes: the gateway, and its number there."""
+
+    @property
+    def label(self) -> str:
+        return " ".join(
+            filter(None, (f"range {self.range_id}" if self.range_id else "", self.request, self.kind))
+        )
+
+
+class StatementTrace(msgspec.Struct, frozen=True):
+    """The first span is the statement's own."""
+
+    text: str
+    spans: list[Span]
+
+    @staticmethod
+    def of(text: str, whole: Span, recorded: Iterable[Span]) -> StatementTrace:
+        """Out of all that nodes have recorded: its requests, and the syncs of their ranges during their log rounds."""
+        recorded = list(recorded)
+        calls = {one.call for one in recorded if one.statement == whole.statement and one.call}
+        own = [one for one in recorded if one.statement == whole.statement or one.call in calls]
+        rounds: dict[int, list[Span]] = {}
+        for one in own:
+            if one.kind == LOG_ROUND:
+                rounds.setdefault(one.range_id, []).append(one)
+        own += [
+            one
+            for one in recorded
+            if one.kind == SYNC
+            and any(r.start_us <= one.start_us < r.end_us for r in rounds.get(one.range_id, ()))
+        ]
+        return StatementTrace(text, [whole, *sorted(own, key=lambda one: one.start_us)])
+
+    def place(self, span: Span) -> tuple[float, float]:
+        """Where a span begins and ends, as shares of the statement's time."""
+        whole = self.spans[0]
+        first, last = (
+            (at - whole.start_us) / max(1, whole.end_us - whole.start_us)
+            for at in (span.start_us, span.end_us)
+        )
+        return min(max(first, 0), 1), min(max(last, 0), 1)
+
+    def lines(self, width: int = 32) -> list[str]:
+        """Drawn in characters."""
+        found = [f"Trace: {'at ms':>9} {'for ms':>9}"]
+        for span in self.spans:
+            first, last = (min(int(share * width), width - 1) for share in self.place(span))
+            at_us, for_us = span.start_us - self.spans[0].start_us, span.end_us - span.start_us
+            times = f"{at_us / 1000:9.3f} {for_us / 1000:9.3f}"
+            found.append(
+                f"node {span.node} {times} |{' ' * first + '#' * (last - first + 1):{width}}| {span.label}"
+            )
+        return found
