@@ -31,7 +31,7 @@ def browser():
     if not shutil.which("chromedriver"):
         pytest.skip("Chromium is not installed (Debian: chromium-driver)")
     options = webdriver.ChromeOptions()
-    for option in ("--headless", "--no-sandbox", "--disable-dev-shm-usage", "--window-size=1100,820"):
+    for option in ("--headless", "--no-sandbox", "--disable-dev-shm-usage", "--window-size=1100,900"):
         options.add_argument(option)
     options.add_argument("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
     with webdriver.Chrome(options, webdriver.ChromeService(shutil.which("chromedriver"))) as driver:

@@ -2,7 +2,6 @@
 
 import subprocess
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -30,14 +29,7 @@ def old(tmp_path):
     return {"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"}
 
 
-def until(done):
-    deadline_s = time.monotonic() + 90
-    while not done():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.02)
-
-
-def write_pairs(url, acknowledged, over):
+def write_pairs(url, acknowledged, over, progress):
     """Each over two ranges."""
     key = 0
     while not over.wait(0.01):
@@ -46,11 +38,13 @@ def write_pairs(url, acknowledged, over):
             conn.execute("INSERT INTO t VALUES (%s, 'a'), (%s, 'b')", (key, -key))
             acknowledged.append(key)
             assert conn.execute("SELECT sum(k) FROM t WHERE v || 'x' <> 'c'").fetchall() == [(0,)]
+        with progress:
+            progress.notify()
 
 
 @pytest.mark.process
 def test_up_and_back(old, tmp_path):
-    nodes, acknowledged, over = {}, [], threading.Event()
+    nodes, acknowledged, over, progress = {}, [], threading.Event(), threading.Condition()
     with ExitStack() as stack:
 
         def run(number, environment, *options):
@@ -67,6 +61,10 @@ def test_up_and_back(old, tmp_path):
             node.spawn(others)
             node.wait_ready(90)
 
+        def until(done):
+            with progress:
+                assert progress.wait_for(done, 90)
+
         def roll(numbers, *how):
             for number in numbers:
                 run(number, *how)
@@ -79,9 +77,13 @@ def test_up_and_back(old, tmp_path):
         with txndb.connect(url, autocommit=True) as conn:
             conn.execute("CREATE TABLE t (k int PRIMARY KEY, v text); CREATE INDEX ON t (v)")
             conn.execute("ALTER TABLE t SPLIT AT VALUES (0)")
-        load = stack.enter_context(ThreadPoolExecutor()).submit(write_pairs, url, acknowledged, over)
+        load = stack.enter_context(ThreadPoolExecutor()).submit(
+            write_pairs, url, acknowledged, over, progress
+        )
         stack.callback(over.set)
         roll((1,), None, "--hold-version", "1")
+        with txndb.connect(nodes[1].url) as conn:  # its leaseholders do not know the type
+            assert conn.execute("SELECT v FROM t WHERE v::citext = 'A' LIMIT 1").fetchall() == [("a",)]
         roll((2, 3), None)
         roll((3, 2, 1), old)
         roll((1, 2, 3), None)

@@ -25,7 +25,14 @@ from collections.abc import AsyncIterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from txndb.errors import AnswerTooLargeError, LimitError, LockTimeoutError, RetryError, UnavailableError
+from txndb.errors import (
+    AnswerTooLargeError,
+    LimitError,
+    LockTimeoutError,
+    RetryError,
+    TxndbError,
+    UnavailableError,
+)
 from txndb.ids import Timestamp, Token, make_attempt_id
 from txndb.limits import CHECKED_LOCKS_MAX, GET_KEYS_MAX
 from txndb.ranges import api
@@ -39,6 +46,7 @@ from txndb.txn.commit import Commit
 from txndb.txn.gateway import Gateway, must_be_bounded
 from txndb.txn.keyorder import RUN_KEYS, KeyOrder
 from txndb.txn.recovery import gather
+from txndb.txn.refilter import may_be_the_programs, refiltered
 from txndb.txn.routing import Sender
 
 ENDING_S: Final = 0.2
@@ -62,6 +70,14 @@ class Reads:
     def may_digest(self, start: bytes, end: bytes) -> bool:
         """Whether a program that digests may run there."""
         return self._gateway.version_in_use >= DIGESTS_VERSION
+
+    def _refiltered(
+        self, error: TxndbError, pages: AsyncIterator[list[KeyValue]], program: bytes, limit: int
+    ) -> AsyncIterator[list[KeyValue]]:
+        """The rest of a scan whose program has failed; any other error is raised."""
+        if not program or not may_be_the_programs(error):
+            raise error
+        return refiltered(pages, self._gateway.compile_program(program), limit)
 
     async def by_range(
         self, keys: Sequence[bytes], deadline_us: int
@@ -167,7 +183,14 @@ class SnapshotReads(Reads):
             descriptor = await route_end(self._sender, start, end, reverse, deadline_us)
             low, high = max(start, descriptor.start), min(end, descriptor.end)
             request = api.SnapshotScan(at, low, high, left, reverse, program)
-            response = await self._sender.send(low, request, deadline_us)
+            try:
+                response = await self._sender.send(low, request, deadline_us)
+            except TxndbError as error:
+                async for rows in self._refiltered(
+                    error, self.scan(start, end, reverse=reverse), program, left
+                ):
+                    yield rows
+                return
             if isinstance(response, api.Moved):
                 continue
             if not isinstance(response, api.Rows):
@@ -603,7 +626,16 @@ class Transaction(Reads):
             token = self.token_for(descriptor)
             waits = self.lock_wait_us, self.patient, mode == 2 and bool(program) and self._may_pass()
             request = api.Scan(self.meta, token, low, high, mode, page_limit, reverse, program, *waits)
-            response = await self._ask_for_locks(low, request, deadline_us)
+            try:
+                response = await self._ask_for_locks(low, request, deadline_us)
+            except TxndbError as error:
+                async for rows in self._refiltered(
+                    error, self.scan(start, end, reverse=reverse), program, left
+                ):
+                    if mode == 2:
+                        await self.lock([key for key, _ in rows])
+                    yield rows
+                return
             if isinstance(response, api.Moved):
                 continue
             if not isinstance(response, api.Rows):

@@ -12,7 +12,7 @@ from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.identity import Identity, load_identity, save_identity
 from txndb.cluster.members.whereabouts import METHOD
 from txndb.cluster.node import Node
-from txndb.errors import TxndbError, UnavailableError
+from txndb.errors import UnavailableError
 from txndb.ids import NodeId
 from txndb.sim.machine.brain import NodeBrain, open_node
 from txndb.sim.machine.host import Parts, SimBody
@@ -90,20 +90,17 @@ def test_t1_a_moved_node_whose_clock_cannot_be_bounded_does_not_start() -> None:
     """Nor at the next try; nobody else is troubled."""
     world = LeaseWorld()
     for _ in range(2):
-        errors: list[BaseException] = []
-        world.hosts[2].on_fatal = lambda host, error, errors=errors: errors.append(error)  # type: ignore[misc]
         _start(world, 3, "elsewhere")
-        world.wait(35.0)
-        world.wait(35.0)
-        assert isinstance(errors[0], TxndbError)
-        assert "clocks of the members cannot be bounded" in errors[0].message
+        world.wait(20.0)
+        assert not world.hosts[2].ready
+        assert "clocks of the members cannot be bounded" in str(world.network.trace.story)
         assert world.at(1, "SELECT 1") == [(1,)]
     _start(world, 3, "host")
     assert world.hosts[2].ready
 
 
 def test_a_moved_node_that_may_not_serve_keeps_no_other_from_starting_again() -> None:
-    """It tries for a minute, and its supervisor again: whoever is restarted meanwhile finds it on another host."""
+    """It goes on trying: whoever is restarted meanwhile finds it on another host."""
     world = LeaseWorld()
     _start(world, 3, "elsewhere")
     assert not world.hosts[2].ready
@@ -121,8 +118,8 @@ def test_t1_a_moved_node_that_reaches_nobody_does_not_start() -> None:
     _start(world, 3, "elsewhere", 8_000)
     world.wait(35.0)
     world.wait(35.0)
-    assert isinstance(errors[0], UnavailableError)
-    assert "no member says" in errors[0].message
+    assert not errors and not world.hosts[2].ready
+    assert "starting: waiting for node 1" in str(world.network.trace.story)
 
 
 def test_all_nodes_of_a_rebooted_host_come_back_as_they_were() -> None:

@@ -78,3 +78,12 @@ def test_duplicates_leave_it_invalid_until_they_are_gone(world):
     world.at(1, "DELETE FROM t WHERE k = 30", "REINDEX TABLE t")
     assert world.at(1, VALID) == [(True,)]
     assert world.at(1, "SELECT k FROM t WHERE abs(v) IN (5, 299)") == [(5,), (299,)]
+
+
+def test_a_table_is_rewritten_while_its_index_is_unfinished(world):
+    task, writer = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v, abs(v))")
+    world.execute(writer, "SELECT pg_cancel_backend(pid) FROM pg_stat_progress_create_index", "COMMIT")
+    with pytest.raises(TxndbError, match="canceling"):
+        world.finish(task)
+    world.at(1, "ALTER TABLE t ALTER k TYPE numeric", "REINDEX INDEX CONCURRENTLY i")
+    assert world.at(1, "SELECT v FROM t WHERE v = 250") == [(250,)]

@@ -109,6 +109,8 @@ class Chosen(Operator):
         def read() -> Awaitable[Rows]:
             x.shared.clear()  # common tables are of the snapshot too
             x.shared.update(before)
+            for statement in x.env.routines.nesting.running[-1:]:
+                statement.subqueries.clear()
             return self.input.collect(x)
 
         if view is x.view:

@@ -20,6 +20,7 @@ class Waiting:
 
     def __init__(self, txn: Txn) -> None:
         self._txn = txn
+        self.glance, self.claim = txn.glance, txn.claim
         self._log: list[tuple[bytes, bytes | None]] = []
         self._written: dict[bytes, bytes | None] = {}
 

@@ -293,7 +293,9 @@ async def rewrite_table(
     change: Callable[[list[Row]], Awaitable[list[Row]]] | None = None,
 ) -> None:
     """All rows of `old`, changed or as they are, under the (new) primary key and index ids of `new`."""
-    source, target = TableCodec(old), TableCodec(new)
+    # An unfinished index stays empty: rows lack the values of its expressions, and its building begins anew.
+    finished = tuple(index for index in new.indexes if index.valid)
+    source, target = TableCodec(old), TableCodec(msgspec.structs.replace(new, indexes=finished))
     indexes = (target.primary, *target.secondary)
     entries = NewEntries(target, indexes)
 

@@ -1,0 +1,40 @@
+"""A scan's program run at the gateway, after it has failed at a leaseholder.
+
+That failure is not the statement's yet. The row was not locked (rule K2), the transaction may have replaced it, or the
+leaseholder runs an earlier release, which does not know a type. Here the program sees what the reader sees.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from itertools import islice
+
+from txndb.encoding.rows import join_rows
+from txndb.errors import TxndbError
+from txndb.storage.mvcc import PAGE_ROWS_MAX, Digester
+from txndb.txn.api import KeyValue, Predicate
+
+
+def may_be_the_programs(error: TxndbError) -> bool:
+    """An error of data, or of a name."""
+    return error.code[:2] in ("22", "42")
+
+
+async def refiltered(
+    pages: AsyncIterator[list[KeyValue]], program: Predicate | Digester, limit: int
+) -> AsyncIterator[list[KeyValue]]:
+    """What a scan with the program would give, out of one without."""
+    left = limit or None
+    async for page in pages:
+        for first in range(0, len(page), PAGE_ROWS_MAX):
+            pairs = page[first : first + PAGE_ROWS_MAX]
+            if isinstance(program, Digester):
+                take, answer = program.start()
+                take(join_rows([value for _, value in pairs]))
+                yield [(b"", answer())]
+            elif kept := list(islice((pair for pair in pairs if program(pair[1])), left)):
+                yield kept
+                if left and not (left := left - len(kept)):
+                    return
+            await asyncio.sleep(0)
