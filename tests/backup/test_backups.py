@@ -57,6 +57,23 @@ def test_every_moment_that_is_covered(one, other, tmp_path):
     assert code(other, increment) == "55000"
 
 
+def test_a_table_takes_its_partitions_along_and_a_partition_comes_back_alone(other, tmp_path):
+    other.execute(
+        "CREATE TABLE p (k int PRIMARY KEY) PARTITION BY LIST (k);"
+        "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); INSERT INTO p VALUES (1)"
+    )
+    other.execute(f"BACKUP TABLE p INTO '{tmp_path}'")
+    other.execute("CREATE TABLE p2 PARTITION OF p DEFAULT; INSERT INTO p VALUES (2)")
+    other.execute(f"BACKUP TABLE p INTO LATEST IN '{tmp_path}'")
+    other.execute("DROP TABLE p")
+    other.execute(f"RESTORE TABLE p FROM '{tmp_path}'")
+    other.execute("INSERT INTO p VALUES (2), (3) ON CONFLICT (k) DO NOTHING; DROP TABLE p1")
+    other.execute(f"RESTORE TABLE p1 FROM '{tmp_path}'")
+    assert rows(other, "TABLE p") == [(2,), (3,)]
+    other.execute("ALTER TABLE p ATTACH PARTITION p1 FOR VALUES IN (1)")
+    assert rows(other, "TABLE p") == [(1,), (2,), (3,)]
+
+
 def test_an_index_that_was_filled_before_a_backup_and_committed_after_it(other, tmp_path):
     with txndb.connect(tmp_path / "db", autocommit=True) as one, txndb.connect(tmp_path / "db") as ddl:
         one.execute("CREATE TABLE t AS SELECT generate_series(1, 2500) AS v")

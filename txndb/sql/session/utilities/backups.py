@@ -16,9 +16,11 @@ from txndb.sql.backup.restoring import Restoring
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.taking import Taking, is_copied
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc
+from txndb.sql.catalog.families import family_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog
 from txndb.sql.catalog.survey import CopyProgress
+from txndb.sql.exec.ddl.descent.copies import follow_parents
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
@@ -112,7 +114,7 @@ def _target(session: Session, node: BackupStatement, catalog: Catalog, base: Man
             databases.add(database.id)
         elif node.kind == "TABLE" and (table := _find_table(catalog, info.database, info.search_path, name)):
             databases.add(table.database_id)
-            tables.add(table.id)
+            tables.update(one.id for one in family_of(catalog, table))
         elif base is None:
             code = "3D000" if node.kind == "DATABASE" else "42P01"
             raise sql_error(code, f'{node.kind.lower()} "{name}" does not exist', position=name.pos)
@@ -211,7 +213,9 @@ async def _restore(session: Session, node: BackupStatement, archive: Archive, pa
             _select_tables(selection, node, _tables(session, node, source, last.target), source, c.catalog)
         else:
             _select_databases(selection, node, source, last.target)
+        before = c.catalog
         await restoring.run(c, selection)
+        await follow_parents(c, before, node, cascade=False)  # some have lost theirs
         block.set_catalog(c.catalog)
 
     await session.transactions.autocommit(work)
@@ -235,7 +239,9 @@ def _select_databases(selection: Selection, node: BackupStatement, source: Catal
 
 def _tables(session: Session, node: BackupStatement, source: Catalog, target: Target) -> list[TableDesc]:
     if not node.names:
-        return [one for one in map(source.by_id, target.tables) if isinstance(one, TableDesc)]
+        return _with_children(
+            source, target, [one for one in map(source.by_id, target.tables) if isinstance(one, TableDesc)]
+        )
     info, databases, found = session.context.info, source.databases(), []
     for name in node.names:
         table = _find_table(
@@ -244,7 +250,15 @@ def _tables(session: Session, node: BackupStatement, source: Catalog, target: Ta
         if table is None or not is_copied(target, table):
             raise sql_error("42P01", f'table "{name}" is not in the backup', position=name.pos)
         found.append(table)
-    return found
+    return _with_children(source, target, found)
+
+
+def _with_children(source: Catalog, target: Target, tables: list[TableDesc]) -> list[TableDesc]:
+    found = {one.id: one for table in tables for one in family_of(source, table)}
+    for table in found.values():
+        if not is_copied(target, table):
+            raise sql_error("42P01", f'table "{table.name}" is not in the backup')
+    return list(found.values())
 
 
 def _select_tables(
