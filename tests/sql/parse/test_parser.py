@@ -119,7 +119,7 @@ def test_syntax_errors(sql: str, message: str, position: int) -> None:
 @pytest.mark.parametrize(
     ("sql", "message", "position"),
     [
-        ("  CREATE OR REPLACE AGGREGATE f() …", "CREATE AGGREGATE is not supported yet", 3),
+        ("  CREATE OR REPLACE TRANSFORM f() …", "CREATE TRANSFORM is not supported yet", 3),
         ("CREATE USER u", "CREATE USER is not supported yet", 1),
         ("ALTER DEFAULT PRIVILEGES GRANT", "ALTER DEFAULT PRIVILEGES is not supported yet", 1),
         ("ALTER SYSTEM SET x = 1", "ALTER SYSTEM is not supported yet", 1),

@@ -69,7 +69,7 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """False if the table has it only because a parent does."""
 
 
-INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gin": 2742, "brin": 3580}
+INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580}
 """With their oids in pg_am."""
 
 
@@ -102,6 +102,8 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """Of an inverted one: each column's operator class."""
     valid: bool = True
     """False while it is built concurrently: writers keep it, and nobody relies on it."""
+    operators: tuple[str, ...] = ()
+    """Of an EXCLUDE constraint: one for each column (`exec.exclusion`)."""
     lasting_id: int = 0
     """Of a partitioned table's: the id that it had first. Such an index is valid when every partition has its part."""
     parent_id: int = 0
@@ -178,6 +180,17 @@ class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """In a partition: the parent's trigger of which it is a copy."""
 
 
+class StatisticsDesc(msgspec.Struct, frozen=True, omit_defaults=True):
+    """CREATE STATISTICS, kept for dumps: no plan looks at it. `expression`: its list, as `ROW(…)`."""
+
+    id: int
+    name: str
+    expression: str
+    kinds: tuple[str, ...] = ()
+    target: int = -1
+    comment: str = ""
+
+
 class KeyPart(msgspec.Struct, frozen=True, omit_defaults=True):
     """A part of a partition key: SQL text over the table's columns. `column`: its name, if it is just one."""
 
@@ -239,6 +252,7 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     """Whether a column has, or had, its row type: only then does a change of it look for others."""
     populated: bool = True
     """False of a materialized view WITH NO DATA: it is not read, for it would seem to be empty."""
+    statistics: tuple[StatisticsDesc, ...] = ()
     parent_ids: tuple[int, ...] = ()
     child_ids: tuple[int, ...] = ()
     """See `families`."""
@@ -330,7 +344,13 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
     triggers: tuple[TriggerDesc, ...] = ()
 
 
-EXTENSIONS: Final = {"pgcrypto": "1.3", "uuid-ossp": "1.1", "citext": "1.6", "pg_trgm": "1.6"}
+EXTENSIONS: Final = {
+    "pgcrypto": "1.3",
+    "uuid-ossp": "1.1",
+    "citext": "1.6",
+    "pg_trgm": "1.6",
+    "btree_gist": "1.7",
+}
 """Those whose functions are built in, and PostgreSQL's versions of them."""
 
 
@@ -419,6 +439,23 @@ class ArgumentDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     default: str | None = None
 
 
+class Callee(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A user's function by its id, or one of the system's by its name."""
+
+    function_id: int = 0
+    name: str = ""
+
+
+class AggregateDesc(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How a user's aggregate is computed. With `extra`, `final` gets a NULL for each argument too."""
+
+    state_oid: int
+    step: Callee
+    final: Callee | None = None
+    start: str | None = None
+    extra: bool = False
+
+
 class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="function"):
     """A function or procedure. Its schema, name and the types of its inputs tell it from all others."""
 
@@ -445,6 +482,7 @@ class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="functio
     rows: float = 1000.0
     settings: tuple[tuple[str, str], ...] = ()
     comment: str = ""
+    aggregate: AggregateDesc | None = None
 
     @property
     def inputs(self) -> list[ArgumentDesc]:
@@ -459,7 +497,7 @@ class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="functio
     @property
     def kind(self) -> str:
         """As messages call it."""
-        return "procedure" if self.procedure else "function"
+        return "procedure" if self.procedure else "aggregate" if self.aggregate else "function"
 
 
 Descriptor = (

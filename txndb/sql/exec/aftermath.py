@@ -16,6 +16,7 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.families import parents_of, reshaper
 from txndb.sql.exec.context import Changed, ExecContext
 from txndb.sql.exec.deferred import Waiting
+from txndb.sql.exec.exclusion import Exclusion
 from txndb.sql.exec.operators.base import Rows
 from txndb.sql.exec.references import check_children, reference_of, references_to
 from txndb.sql.exec.table import IndexCodec, TableCodec, table_codec
@@ -46,7 +47,7 @@ async def _follow(changed: Changed, x: ExecContext) -> None:
     codec = table_codec(x.catalog, table)
     if new and not table.strategy:
         for index in codec.secondary:
-            if index.index.deferral:
+            if index.index.deferral or index.index.operators:
                 await _check_unique(codec, index, old, new, x)
     if old and table.referenced_by and (not new or _is_assigned(keyed_columns(table), old, new)):
         for reference in references_to(x.catalog, table):
@@ -87,7 +88,7 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
 
 
 async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Rows, x: ExecContext) -> None:
-    """A DEFERRABLE unique constraint: 23505 where two rows have one key when it is tested."""
+    """A DEFERRABLE unique constraint: 23505 where two rows have one key when it is tested. Or an EXCLUDE."""
     if old:
         new = [
             after
@@ -97,6 +98,9 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
     if x.deferred.is_deferred(index.id, index.index.deferral):
         keys = tuple(codec.key_of(row) for row in new)
         x.deferred.waiting.append(Waiting(index.id, codec.table.id, keys))
+        return
+    if index.index.operators:
+        await Exclusion(codec, index).check(new, x)
         return
     txn = txn_of(x)
     async for piece in in_turns(len(new)):

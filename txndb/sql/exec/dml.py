@@ -14,6 +14,7 @@ from txndb.errors import InternalError, SqlError, sql_error
 from txndb.sql.exec.build import Builder
 from txndb.sql.exec.codegen import Batch, Codegen, Row, batch_project
 from txndb.sql.exec.context import ExecContext
+from txndb.sql.exec.exclusion import Exclusion
 from txndb.sql.exec.operators.base import Operator, Rows
 from txndb.sql.exec.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.exec.writer import (
@@ -97,6 +98,11 @@ class OnConflict:
         indexes += insert.writer.unique
         self.arbiters = [c for c in indexes if not clause.arbiters or c.id in clause.arbiters]
         self.others = [c for c in indexes if c not in self.arbiters]
+        self._exclusions = [
+            Exclusion(codec, c)
+            for c in codec.secondary
+            if c.index.operators and (not clause.arbiters or c.id in clause.arbiters)
+        ]
         self.make: Batch | None = None
         self.keep: Batch | None = None
         if clause.update:
@@ -193,6 +199,9 @@ class OnConflict:
                 if value is None:
                     raise InternalError(f"index {index.index.name} has an entry without a row")
             return codec.decode(value)
+        for exclusion in self._exclusions:
+            if await exclusion.refuses(row, txn):
+                return row  # any will do for DO NOTHING
         return None
 
 

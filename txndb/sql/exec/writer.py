@@ -157,7 +157,7 @@ def has_aftermath(table: TableDesc) -> bool:
         table.foreign_keys
         or table.referenced_by
         or table.referenced_above
-        or any(index.deferral for index in table.indexes)
+        or any(index.deferral or index.operators for index in table.indexes)
     )
 
 

@@ -66,6 +66,7 @@ class Attribute(NamedTuple):
 _KINDS: Final[dict[type, str]] = {
     ast.Check: "CHECK",
     ast.Unique: "UNIQUE",
+    ast.Exclude: "EXCLUDE",
     ast.PrimaryKey: "PRIMARY KEY",
     ast.ForeignKey: "FOREIGN KEY",
 }
@@ -831,8 +832,3 @@ class DdlActions(QueryActions):
 
     def rename_table(self, pos: int, new: Token) -> ast.AlterAction:
         return ast.RenameTable(new.value, pos=pos)
-
-    # --- refusals
-
-    def unsupported_exclude(self, pos: int, *_: object) -> NoReturn:
-        unsupported("EXCLUDE constraints are", pos)

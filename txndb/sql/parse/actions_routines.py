@@ -13,7 +13,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions_ddl import Attribute, deferral_of
 from txndb.sql.parse.actions_expr import unsupported
-from txndb.sql.parse.actions_families import FamilyActions
+from txndb.sql.parse.actions_objects import ObjectActions
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
@@ -54,7 +54,7 @@ def _pairs(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str],
     return tuple((option.name, option.value or "true") for option in options or ())
 
 
-class RoutineActions(FamilyActions):
+class RoutineActions(ObjectActions):
     def word_kind(self, pos: int, word: Token) -> str:
         return word.kind
 

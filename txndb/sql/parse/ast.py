@@ -300,6 +300,14 @@ class Unique(Constraint, frozen=True, eq=False):
     deferral: Deferral = ""
 
 
+class Exclude(Constraint, frozen=True, eq=False):
+    """`index` names no table."""
+
+    index: CreateIndex
+    operators: tuple[str, ...]
+    deferral: Deferral = ""
+
+
 class Check(Constraint, frozen=True, eq=False):
     expr: Expr
     """`text` is the expression's source text."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Literal as Lit
 
-from txndb.sql.parse.querytree import Name, Node, Query, Statement, TypeName
+from txndb.sql.parse.querytree import Expr, Name, Node, Query, Statement, TypeName
 
 
 class CreateSchema(Statement, frozen=True, eq=False):
@@ -14,6 +14,7 @@ class CreateSchema(Statement, frozen=True, eq=False):
     name: str | None
     if_not_exists: bool = False
     role: str | None = None
+    elements: tuple[Statement, ...] = ()
 
 
 class Grant(Statement, frozen=True, eq=False):
@@ -141,3 +142,20 @@ class Comment(Statement, frozen=True, eq=False):
     name: Name
     text: str | None
     on: Name | None = None
+
+
+class CreateStatistics(Statement, frozen=True, eq=False):
+    name: Name
+    table: Name
+    kinds: tuple[str, ...]
+    exprs: tuple[Expr, ...]
+    if_not_exists: bool = False
+
+
+class ChangeStatistics(Statement, frozen=True, eq=False):
+    """`verb`: RENAME, OWNER, SET, COMMENT or DROP."""
+
+    names: tuple[Name, ...]
+    verb: str
+    value: str | int = ""
+    if_exists: bool = False

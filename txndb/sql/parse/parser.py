@@ -43,7 +43,7 @@ _OBJECTS: Final = words(
     schema sequence server statistics subscription system tablespace text transform trigger trusted type user view"""
 )
 _ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
-_ROUTINES: Final = words("function procedure routine trigger constraint domain")
+_ROUTINES: Final = words("function procedure routine trigger constraint domain aggregate statistics")
 _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
 
 
@@ -194,7 +194,11 @@ def _refuse_clause(tokens: list[Token], error: SqlError) -> None:
     what = ""
     if first == "alter" and second == "table" and at.value in _UNSUPPORTED_ACTIONS:
         what = f"ALTER TABLE … {at.value.upper()}"
-    elif first == "reindex" or (first == "alter" and second in ("database", "role", "user")):
+    elif (
+        (first in _SUPPORTED_OBJECTS and second in ("aggregate", "statistics"))
+        or first == "reindex"
+        or (first == "alter" and second in ("database", "role", "user"))
+    ):
         what = f"this form of {first.upper()} {second.upper()}"
     elif first in ("prepare", "commit", "rollback") and second in ("transaction", "prepared"):
         what = "two-phase commit by the client"

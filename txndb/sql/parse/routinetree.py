@@ -54,6 +54,14 @@ class Signature(ast.Node, frozen=True, eq=False):
     formals: tuple[Formal, ...] | None
 
 
+class CreateAggregate(ast.Statement, frozen=True, eq=False):
+    """In an option the name of a function is a `TypeName` too."""
+
+    signature: Signature
+    options: tuple[RoutineOption, ...]
+    or_replace: bool = False
+
+
 class AlterRoutine(ast.Statement, frozen=True, eq=False):
     """Beside the options of CREATE there are "name", "schema", "owner" and "comment"."""
 

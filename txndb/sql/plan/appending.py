@@ -40,7 +40,7 @@ def _layout(scan: Scan) -> dict[int, int]:
 def _member(scan: Scan, member: Scan, wanted: Wanted, limited: bool) -> Physical:
     oid, stored = scan.columns[-2:]
     layout = _layout(scan)
-    later = tuple(f for f in scan.filters if columns_of(f).keys() & {oid.id, stored.id})
+    later = tuple(f for f in scan.filters if not columns_of(f) or columns_of(f).keys() & {oid.id, stored.id})
     needed = set(layout if scan.needed is None else scan.needed).union(*map(columns_of, later))
     member = replace(
         member,

@@ -348,6 +348,12 @@ class DmlBinder:
                     "55000",
                     "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
                 )
+        for index in table.indexes:
+            self.st.calls |= bool(index.operators)  # each row reads what those before it wrote
+            if index.operators and index.name == node.constraint:
+                if node.action != "NOTHING":
+                    raise sql_error("42809", "ON CONFLICT DO UPDATE not supported with exclusion constraints")
+                return (index.id,)
         if node.constraint is not None:
             for index in unique:
                 if index.name == node.constraint and index.constraint:

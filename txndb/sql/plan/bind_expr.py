@@ -54,6 +54,7 @@ from txndb.sql.plan.expr import (
     transform,
 )
 from txndb.sql.plan.fields import all_fields, named_field, row_null_test, type_of_row
+from txndb.sql.plan.folding import as_aggregate
 from txndb.sql.plan.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, SortItem
@@ -615,7 +616,7 @@ class ExprBinder:
         if own is not None:
             if isinstance(own, SetCall):
                 self._must_allow_sets(node)
-            return own
+            return as_aggregate(self, node, own, self.applied)
         node = by_position(node)
         if node.within:
             self.direct += [self.bind(arg) for arg in node.args]
@@ -698,6 +699,13 @@ class ExprBinder:
             return bind_call(self, node, self.windows)
         finally:
             self._inside_window = False
+
+    def applied(self, name: tuple[str, ...], args: Sequence[Bound]) -> Bound:
+        """Any function, a user's too, over bound arguments."""
+        scope, names = Scope(), list(map(str, range(len(args))))
+        scope.add_table("", names, args)
+        call = ast.FunctionCall(name, tuple(ast.ColumnRef((one,)) for one in names))
+        return ExprBinder(self.st, scope, self.bind_query).bind(call)
 
     def _probe(self) -> ExprBinder:
         return ExprBinder(self.st, self.scope, self.bind_query)

@@ -15,7 +15,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.expr import Bound, Call, Col, Const
-from txndb.sql.plan.families import as_family, is_family, levels_of, table_oid
+from txndb.sql.plan.families import PROBES, as_family, is_family, levels_of, table_oid
 from txndb.sql.plan.fromfunctions import bind_functions
 from txndb.sql.plan.joins import bind_join, joined, looks_back
 from txndb.sql.plan.kept import parse_expression
@@ -190,7 +190,8 @@ def named_scan(st: Statement, table: TableDesc, alias: str, *, only: bool) -> Sc
         cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
         members.append(Scan(tuple(cols), member, member.name, expressions=_held(st, member, cols)))
     levels = levels_of(over_columns(st, scan.table, scan.columns), table)
-    return Scan(scan.columns, scan.table, alias, members=tuple(members), levels=levels)
+    probes = tuple(st.new_outer() for _ in range(PROBES))
+    return Scan(scan.columns, scan.table, alias, members=tuple(members), levels=levels, probes=probes)
 
 
 def make_scan(st: Statement, table: TableDesc, alias: str) -> Scan:

@@ -94,7 +94,8 @@ def bind_routine(
     if found is None or function is None:
         del binder.applies[subqueries:]
         return None
-    if node.star or node.distinct or node.filter or node.order_by or node.over or node.within:
+    of_groups = node.star or node.distinct or node.filter or node.order_by or node.over
+    if node.within or (of_groups and function.aggregate is None):
         raise sql_error("42809", f"{function.name} is not an aggregate function", position=node.pos)
     st.names(function.id, node)
     return _call(binder, node, function, found, args, defined)

@@ -22,7 +22,7 @@ from txndb.sql.plan.access import (
 )
 from txndb.sql.plan.appending import append_members
 from txndb.sql.plan.decorrelate import decorrelated
-from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, is_volatile, walk
+from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, is_volatile, transform, walk
 from txndb.sql.plan.physical import (
     AppendRows,
     ApplyRows,
@@ -52,6 +52,8 @@ from txndb.sql.plan.system_rows import rows_asked_for
 from txndb.sql.types.core import INT8
 
 GROUP_SHARE = 0.1
+FAMILY_LOOKUPS_MAX = 100
+"""A family is asked for each row of a join's other side only where so few are expected."""
 
 
 class Want(msgspec.Struct, frozen=True):
@@ -565,9 +567,11 @@ def _lookup(
     node: lo.Join, left: Physical, right: Physical, pairs: list[tuple[Bound, Bound]], rest: list[Bound]
 ) -> Physical | None:
     """A lookup join, where the right is a table with an index on join columns and reading it whole costs more."""
-    if not isinstance(node.right, lo.Scan) or node.right.members is not None or not pairs:
+    if not isinstance(node.right, lo.Scan) or not pairs:
         return None
     scan = node.right
+    if scan.members is not None:
+        return _lookup_in_family(node, scan) if left.rows <= FAMILY_LOOKUPS_MAX else None
     by_id = {c.id: c for c in scan.columns}
     extra: list[Call] = []
     for condition in node.conditions:
@@ -605,6 +609,25 @@ def _lookup(
         inner=inner,
         conditions=(*scan.filters, *node.conditions),
     )
+
+
+def _lookup_in_family(node: lo.Join, scan: lo.Scan) -> Physical | None:
+    """The join as a lateral one, if every member has an index for it. It prunes for each row."""
+    given = [col for col in node.left.columns if any(col.id in columns_of(c) for c in node.conditions)]
+    if len(given) > len(scan.probes) or any(map(is_volatile, node.conditions)):
+        return None
+    outer = dict(zip(given, scan.probes, strict=False))
+
+    def handed(expr: Bound) -> Bound | None:
+        return Param(expr.type, outer[expr]) if isinstance(expr, Col) and expr in outer else None
+
+    probe = msgspec.structs.replace(
+        scan, filters=(*scan.filters, *(transform(c, handed) for c in node.conditions))
+    )
+    if not all(_seeks(member, set(scan.probes)) for member in choose(probe).inputs()):
+        return None
+    kind: lo.ApplyKind = "lateral" if node.kind == "INNER" else "lateral-left"
+    return _apply(lo.Apply(node.columns, node.left, probe, kind, tuple(outer.items())), NOTHING)
 
 
 def _is_pair(condition: Call, own: dict[int, Col]) -> bool:

@@ -23,6 +23,8 @@ from txndb.sql.plan.scope import ScopeColumn
 from txndb.sql.types.core import BOOL, RECORD, type_by_oid
 
 TABLEOID: Final = "tableoid"
+PROBES: Final = 4
+"""So many columns of a join's other side can bound the indexes of a family."""
 _OID: Final = type_by_oid(26)
 
 

@@ -15,6 +15,7 @@ from txndb.sql.plan.calls import RoutineCall, bind_routine
 from txndb.sql.plan.coerce import resolve_type_name
 from txndb.sql.plan.expr import Bound, Call, SetCall
 from txndb.sql.plan.fields import spread_rows
+from txndb.sql.plan.folding import called_id
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.plan.logical import FunctionScan, Logical, Project, ValuesRows
 from txndb.sql.plan.sets import beside
@@ -99,6 +100,10 @@ def _of_user(
         raise
     if value is None:
         return None
+    if getattr(exprs.st.catalog.by_id(called_id(value)), "aggregate", None):
+        raise sql_error(
+            "42803", "aggregate functions are not allowed in functions in FROM", position=call.pos
+        )
     if value.type == RECORD:
         message = 'a column definition list is required for functions returning "record"'
         raise sql_error("42601", message, position=call.pos)

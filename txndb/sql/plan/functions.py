@@ -252,7 +252,16 @@ def must_compare(type_: SqlType, position: int, what: str = "equality") -> None:
 
 def is_aggregate(name: str) -> bool:
     """Whether an aggregate of that name exists."""
-    return types.is_aggregate(name)
+    return name == GATHER or types.is_aggregate(name)
+
+
+GATHER: Final = "\0gather"
+"""The aggregate whose value is all its arguments, for `folding`. No statement can spell it."""
+
+
+def _gather(rows: list[tuple[Any, ...]], *values: Any) -> list[tuple[Any, ...]]:
+    rows.append(values)
+    return rows
 
 
 def make_aggregate(
@@ -268,6 +277,9 @@ def make_aggregate(
         raise sql_error(
             "42809", f"{name}(*) must be used to call a parameterless aggregate function", position=node.pos
         )
+    if name == GATHER:
+        spec = types.Aggregate(name, RECORD, (), list, _gather, tuple, strict=False)
+        return Aggregate(RECORD, name, tuple(args), spec, node.distinct, condition, order)
     found = types.resolve_aggregate(name, [a.type for a in args])
     coerced = tuple(
         coerce(st, a, t, "i") if a.type.oid != t.oid else a

@@ -54,6 +54,8 @@ class Scan(Logical, frozen=True, eq=False):
     members: tuple[Scan, ...] | None = None
     """Of a family, for which `table` stands in (`families`). Columns of one name have one id."""
     levels: dict[int, Level] = {}
+    probes: tuple[int, ...] = ()
+    """Spare parameters, by which a join may hand its other side's columns to a family."""
 
 
 class VirtualScan(Logical, frozen=True, eq=False):

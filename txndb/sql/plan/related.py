@@ -19,7 +19,13 @@ def keyed_columns(table: TableDesc) -> frozenset[int]:
 
 def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> tuple[int, ...]:
     """The columns whose change has a constraint tested anew. One that is deferred finds rows by their primary key."""
-    return (*constraint.columns, *table.primary.columns) if constraint.deferral else constraint.columns
+    if isinstance(constraint, IndexDesc) and constraint.where >= 0:
+        return (*constraint.columns, constraint.where, *table.primary.columns)
+    return (
+        (*constraint.columns, *table.primary.columns)
+        if constraint.deferral or isinstance(constraint, IndexDesc)
+        else constraint.columns
+    )
 
 
 def use_parents(catalog: Catalog, table: TableDesc, changed: frozenset[int] | None = None) -> None:

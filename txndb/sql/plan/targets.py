@@ -218,7 +218,7 @@ def _changes_rows(st: Statement, node: ast.Node) -> bool:
     if not isinstance(node, ast.FunctionCall):
         return isinstance(node, ast.FieldSelect) and node.field == "*"
     name = node.name[-1]
-    own = any(function.returns_set for _, function in visible_functions(st, node.name))
+    own = any(function.returns_set or function.aggregate for _, function in visible_functions(st, node.name))
     return (
         own
         or node.over is not None

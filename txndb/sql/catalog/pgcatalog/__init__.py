@@ -34,7 +34,14 @@ from txndb.sql.catalog.pgcatalog.builtin import Builtins, Function
 from txndb.sql.catalog.pgcatalog.functions import catalog_functions, function_functions
 from txndb.sql.catalog.pgcatalog.names import BuiltinNames
 from txndb.sql.catalog.pgcatalog.relations import Maker, read_relations, virtual_table
-from txndb.sql.catalog.pgcatalog.routines import info_parameters, info_routines, knowing_stored, stored_procs
+from txndb.sql.catalog.pgcatalog.routines import (
+    info_parameters,
+    info_routines,
+    knowing_stored,
+    stored_aggregates,
+    stored_procs,
+)
+from txndb.sql.catalog.pgcatalog.statistics import pg_statistic_ext
 from txndb.sql.catalog.pgcatalog.triggers import info_triggers, pg_trigger
 from txndb.sql.catalog.virtual import CatalogFunction, VirtualSchemas, VirtualTable
 
@@ -74,6 +81,7 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_stat_user_tables": views.pg_stat_user_tables,
     "pg_statio_user_tables": views.pg_stat_user_tables,
     "pg_statio_all_tables": views.pg_stat_user_tables,
+    "pg_statistic_ext": pg_statistic_ext,
     "pg_tables": views.pg_tables,
     "pg_enum": builtin.pg_enum,
     "pg_range": builtin.pg_range,
@@ -123,7 +131,7 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
     builtins = Builtins(Function(0, f.name, f.arg_oids, f.result_oid, "f", f.strict, "s") for f in functions)
     makers = {
         **_MAKERS,
-        "pg_aggregate": builtins.pg_aggregate,
+        "pg_aggregate": lambda view: (*builtins.pg_aggregate(view), *stored_aggregates(builtins, view)),
         "pg_proc": lambda view: (*builtins.pg_proc(view), *stored_procs(view)),
         "pg_type": builtins.pg_type,
     }

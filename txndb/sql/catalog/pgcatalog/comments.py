@@ -10,6 +10,7 @@ from txndb.sql.catalog.pgcatalog.dependencies import PG_PROC, PG_TYPE
 from txndb.sql.catalog.pgcatalog.domains import domain_checks
 from txndb.sql.catalog.pgcatalog.objects import PG_CLASS, PG_CONSTRAINT, check_oid
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.pgcatalog.statistics import PG_STATISTIC_EXT
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.uses import Use
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
@@ -22,6 +23,7 @@ _CATALOGUES: Final = {
     "pg_constraint": PG_CONSTRAINT,
     "pg_type": PG_TYPE,
     "pg_proc": PG_PROC,
+    "pg_statistic_ext": PG_STATISTIC_EXT,
     "pg_trigger": 2620,
 }
 
@@ -42,6 +44,7 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
                 yield (PG_CONSTRAINT if index.constraint else PG_CLASS, index.id, 0), index.comment
             for place, check in enumerate(found.checks):
                 yield (PG_CONSTRAINT, check_oid(found, place), 0), check.comment
+            yield from (((PG_STATISTIC_EXT, one.id, 0), one.comment) for one in found.statistics)
             for key in found.foreign_keys:
                 yield (PG_CONSTRAINT, key.id, 0), key.comment
     for type_ in catalog.types(database_id):

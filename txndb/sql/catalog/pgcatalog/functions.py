@@ -35,6 +35,7 @@ from txndb.sql.catalog.pgcatalog.objects import (
     without_parentheses,
 )
 from txndb.sql.catalog.pgcatalog.privileges import privilege_functions
+from txndb.sql.catalog.pgcatalog.statistics import statistics_functions
 from txndb.sql.catalog.pgcatalog.triggers import trigger_definition
 from txndb.sql.catalog.pgcatalog.viewtext import definition
 from txndb.sql.catalog.uses import relations_of
@@ -405,9 +406,8 @@ def _described() -> Rows:
         yield f("pg_get_viewdef", (_ANY, *more), _TEXT, _view_definition)
         yield f("pg_get_triggerdef", (_OID, *more), _TEXT, trigger_definition)
         yield f("pg_get_ruledef", (_ANY, *more), _TEXT, _nothing)
-    for name in ("pg_get_statisticsobjdef_columns", "pg_get_functiondef"):
-        yield f(name, (_OID,), _TEXT, _nothing)
-    for name in ("pg_get_function_sqlbody", "pg_get_statisticsobjdef"):
+    yield from statistics_functions()
+    for name in ("pg_get_function_sqlbody", "pg_get_functiondef"):
         yield f(name, (_OID,), _TEXT, _nothing)
     yield from comment_functions()
     yield f("pg_relation_is_publishable", (_REGCLASS,), _BOOL, _publishable)

@@ -270,7 +270,7 @@ def _view_columns(view: View) -> Iterator[Row]:
 def _constraints(table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:
     """(name, type, attnums) of the constraints, NOT NULL ones included, as the standard has them."""
     for index, primary in indexes_of(table):
-        if primary or index.constraint:
+        if primary or (index.constraint and not index.operators):
             yield index.name, "PRIMARY KEY" if primary else "UNIQUE", _numbers(index)
     for check in table.checks:
         yield check.name, "CHECK", check_columns(table, check.expression)

@@ -333,7 +333,8 @@ def pg_index(view: View) -> Iterator[Row]:
                 "indrelid": table.id,
                 "indnatts": len(index.columns) + len(index.include),
                 "indnkeyatts": len(index.columns),
-                "indisunique": index.unique or bool(index.deferral),
+                "indisunique": index.unique or bool(index.deferral and not index.operators),
+                "indisexclusion": bool(index.operators),
                 "indnullsnotdistinct": not index.nulls_distinct,
                 "indisprimary": primary,
                 "indimmediate": not index.deferral,
@@ -360,7 +361,7 @@ def pg_index(view: View) -> Iterator[Row]:
 
 def index_definition(table: TableDesc, index: IndexDesc, schema: str, sees_public: bool = True) -> str:
     """CREATE INDEX as pg_get_indexdef spells it."""
-    unique = "UNIQUE " if index.unique or index.deferral else ""
+    unique = "UNIQUE " if index.unique or (index.deferral and not index.operators) else ""
     keys = ", ".join(
         index_column(table, index, at)
         + _class(index, at, sees_public)
@@ -440,12 +441,12 @@ def pg_constraint(view: View) -> Iterator[Row]:
                     **shared,
                     "oid": index.id,
                     "conname": index.name,
-                    "contype": "p" if primary else "u",
+                    "contype": "p" if primary else "x" if index.operators else "u",
                     "conindid": index.id,
                     **_copy_of(above.id if above and above.constraint else 0, table),
                     "condeferrable": bool(index.deferral),
                     "condeferred": index.deferral == "d",
-                    "conkey": [p + 1 for p in index.columns],
+                    "conkey": [0 if table.column_at(p).hidden else p + 1 for p in index.columns],
                 }
         for place, check in enumerate(table.checks):
             yield {
@@ -523,6 +524,8 @@ def constraint_definition(
         if key.id == oid:
             return key_definition(key, table, *find(key.table_id))
     for index, primary in indexes_of(table):
+        if index.id == oid and index.operators:
+            return _exclusion_definition(table, index)
         if index.id == oid and (primary or index.constraint):
             keys = ", ".join(index_column(table, index, at) for at in range(len(index.columns)))
             kind = (
@@ -539,6 +542,16 @@ def constraint_definition(
                 check.expression, valid=check.valid, pretty=pretty, alone=check.no_inherit
             )
     return None
+
+
+def _exclusion_definition(table: TableDesc, index: IndexDesc) -> str:
+    keys = ", ".join(f"{index_column(table, index, at)} WITH {one}" for at, one in enumerate(index.operators))
+    text = f"EXCLUDE USING {index.method} ({keys})"
+    if index.include:
+        text += f" INCLUDE ({', '.join(quote_identifier(table.column_at(p).name) for p in index.include)})"
+    if index.where >= 0:
+        text += f" WHERE ({table.column_at(index.where).generated})"
+    return text + _DEFERRAL[index.deferral]
 
 
 def check_definition(expression: str, *, valid: bool, pretty: bool, alone: bool = False) -> str:

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ArgumentDesc, FunctionDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ArgumentDesc, Callee, FunctionDesc
 from txndb.sql.catalog.mentions import Namespace
-from txndb.sql.catalog.pgcatalog.builtin import LANGUAGES
+from txndb.sql.catalog.pgcatalog.builtin import LANGUAGES, Builtins
 from txndb.sql.catalog.pgcatalog.objects import schema_name
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
@@ -58,6 +58,31 @@ def stored_procs(view: View) -> Iterator[Row]:
             "prosqlbody": f.body if f.form else None,
             "proconfig": [f"{name}={value}" for name, value in f.settings] or None,
         }
+
+
+def stored_aggregates(builtins: Builtins, view: View) -> Iterator[Row]:
+    """Rows of pg_aggregate."""
+
+    def oid(callee: Callee | None) -> int:
+        return (
+            callee.function_id or next((one.oid for one in builtins.by_name.get(callee.name, ())), 0)
+            if callee
+            else 0
+        )
+
+    for function in view.catalog.functions(view.info.database_id):
+        if desc := function.aggregate:
+            yield {
+                "aggfnoid": function.id,
+                "aggkind": "n",
+                "aggtransfn": oid(desc.step),
+                "aggfinalfn": oid(desc.final),
+                "aggfinalextra": desc.extra,
+                "aggfinalmodify": "r",
+                "aggmfinalmodify": "r",
+                "aggtranstype": desc.state_oid,
+                "agginitval": desc.start,
+            }
 
 
 def _specific(view: View, function: FunctionDesc) -> Row:

@@ -244,7 +244,7 @@ class NewEntries:
             else:
                 writes = codec.entries(index, held)
                 made += writes
-                if not (index.unique or index.index.deferral):
+                if not (index.unique or index.index.deferral) or index.index.operators:
                     continue
                 keys = list(map(_KEY, writes)) if index.unique else _unique_keys(index, held)
             if (place := self._known(keys)) is not None:

@@ -24,6 +24,7 @@ from txndb.sql.exec.ddl.create import (
 )
 from txndb.sql.exec.ddl.defaults import must_name_relations
 from txndb.sql.exec.ddl.drop import drop_defaults
+from txndb.sql.exec.ddl.exclusions import test_exclusions
 from txndb.sql.exec.ddl.foreignkeys import check_types, drop_referring, referring, test_rows, without
 from txndb.sql.exec.ddl.indexes import contains_nulls, filled, without_unused
 from txndb.sql.exec.ddl.sequences import alter_owned
@@ -217,6 +218,7 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
         columns=tuple(col for col in table.columns if col.position != column.position),
         indexes=tuple(kept),
         checks=checks,
+        statistics=tuple(one for one in table.statistics if not _named(one.expression, [column.name])),
     )
     changed = without_unused(changed)
     if column.sequence_id:
@@ -286,6 +288,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     else:
         changed = await _rewrite(c, table, msgspec.structs.replace(new, missing=None), value)
     c.apply([changed])
+    await test_exclusions(c, changed, changed.indexes)
     await _test_references(c, changed, old.position)
     return again(c, changed)
 

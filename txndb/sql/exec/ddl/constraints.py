@@ -20,6 +20,7 @@ from txndb.sql.exec.ddl.create import (
     key_index,
     refuse_forms,
 )
+from txndb.sql.exec.ddl.exclusions import add_exclusion
 from txndb.sql.exec.ddl.foreignkeys import (
     DEFERRALS,
     add_foreign_key,
@@ -28,6 +29,7 @@ from txndb.sql.exec.ddl.foreignkeys import (
     test_rows,
     without,
 )
+from txndb.sql.exec.ddl.indexes import without_unused
 from txndb.sql.exec.ddl.stored import bind_checks, kept_check
 from txndb.sql.exec.table import TableCodec
 from txndb.sql.parse import ast
@@ -47,6 +49,8 @@ async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstra
         case ast.Unique() as node:
             refuse_forms(c, node)
             return await _add_unique(c, table, node)
+        case ast.Exclude() as node:
+            return await add_exclusion(c, table, node)
         case ast.Check() as node:
             return await _add_check(c, table, node)
         case ast.ForeignKey() as node:
@@ -308,7 +312,9 @@ async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConst
         if index.name == action.name and index.constraint:
             table = _drop_keys_to(c, table, index, cascade=action.cascade)
             c.discard(table, index)
-            return msgspec.structs.replace(table, indexes=tuple(i for i in table.indexes if i.id != index.id))
+            return without_unused(
+                msgspec.structs.replace(table, indexes=tuple(i for i in table.indexes if i.id != index.id))
+            )
     if any(k.name == action.name for k in table.checks):
         return msgspec.structs.replace(table, checks=tuple(k for k in table.checks if k.name != action.name))
     if table.has_primary_key and table.primary.name == action.name:

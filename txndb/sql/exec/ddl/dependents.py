@@ -80,6 +80,12 @@ def _dependents(c: DdlContext, old: Catalog, gone: Mapping[int, _Named]) -> Iter
         ]
         whole = isinstance(owner, FunctionDesc) or bool(getattr(owner, "query", ""))
         whole |= isinstance(owner, TableDesc) and any(part.name in key_columns(owner) for part in typed)
+        if (
+            isinstance(owner, FunctionDesc)
+            and owner.aggregate
+            and (gone.keys() & owner.uses or is_gone(owner.aggregate.state_oid, 0))
+        ):
+            yield _title(old, owner), partial(_drop_whole, c, owner)
         if (typed and whole) or (isinstance(owner, TypeDesc) and is_gone(owner.base_oid, owner.domain_id)):
             yield _title(old, owner), partial(_drop_whole, c, owner)
             continue
@@ -105,9 +111,12 @@ def _holder(c: DdlContext, old: Catalog, kept: KeptText) -> Iterator[tuple[str, 
             if part.position in (*index.columns, index.where):
                 yield f"index {index.name}", partial(_drop_named, c, owner, "INDEX", index.name)
     else:
-        kind = {"columns": "column {} of", "checks": "constraint {} on", "triggers": "trigger {} on"}[
-            kept.parts
-        ]
+        kind = {
+            "columns": "column {} of",
+            "checks": "constraint {} on",
+            "triggers": "trigger {} on",
+            "statistics": "statistics object {} on",
+        }[kept.parts]
         yield f"{kind.format(part.name)} {title}", partial(_drop_part, c, owner, kept.parts, part.name)
 
 

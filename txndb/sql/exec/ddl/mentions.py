@@ -77,6 +77,7 @@ _OF_PARTS: Final = (
     ("columns", "default"),
     ("columns", "generated"),
     ("checks", "expression"),
+    ("statistics", "expression"),
     ("partition_key", "expression"),
     ("triggers", "when"),
     ("arguments", "default"),

@@ -61,7 +61,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     c.needs("functions", node.pos)
     must_be_here(c.info, node.name)
     schema_id = await schema_for(c, replace(node.name, pos=0), "PERMANENT")
-    arguments = tuple(_argument(c, formal) for formal in node.formals)
+    arguments = tuple(argument_of(c, formal) for formal in node.formals)
     made = FunctionDesc(
         0,
         c.info.database_id,
@@ -82,19 +82,25 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
         raise _invalid("no function body specified")
     _check_arguments(made)
     _check_types(made)
+    made = await store_routine(c, made, or_replace=node.or_replace)
+    if made.form or c.info.settings.get("check_function_bodies") != "off":
+        with located_in(body), c.env.routines.nesting.settings(made.settings):
+            _check_body(c, made)
+    return f"CREATE {node.kind}"
+
+
+async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) -> FunctionDesc:
+    """Under a new id, or that of the one it replaces."""
     old = _same_signature(c, made)
     if old is not None:
-        if not node.or_replace:
+        if not or_replace:
             raise sql_error("42723", f'function "{made.name}" already exists with same argument types')
         _check_replacement(old, made)
     made = replace(
         made, id=old.id if old else await allocate_ids(c.kv, 1), comment=old.comment if old else ""
     )
     c.apply([made])
-    if made.form or c.info.settings.get("check_function_bodies") != "off":
-        with located_in(body), c.env.routines.nesting.settings(made.settings):
-            _check_body(c, made)
-    return f"CREATE {node.kind}"
+    return made
 
 
 def _typed(c: DdlContext, node: ast.TypeName | TypeOfColumn) -> ArgumentDesc:
@@ -111,7 +117,7 @@ def _unlocated(c: DdlContext, node: ast.TypeName) -> tuple[SqlType, int]:
         return declared_type(c.statement(), node)
 
 
-def _argument(c: DdlContext, formal: Formal) -> ArgumentDesc:
+def argument_of(c: DdlContext, formal: Formal) -> ArgumentDesc:
     made = replace(_typed(c, formal.type), name=formal.name, mode=formal.mode)
     if formal.default is None:
         return made
@@ -239,7 +245,7 @@ def _same_signature(c: DdlContext, function: FunctionDesc) -> FunctionDesc | Non
 
 def _check_replacement(old: FunctionDesc, new: FunctionDesc) -> None:
     """What calls the old one must be able to call the new one."""
-    if old.procedure != new.procedure:
+    if old.kind != new.kind:
         raise sql_error("42809", "cannot change routine kind", detail=f'"{old.name}" is a {old.kind}.')
     if (old.result, old.returns_set, result_type(old)) != (new.result, new.returns_set, result_type(new)):
         raise _invalid("cannot change return type of existing function")
@@ -267,7 +273,7 @@ def _check_body(c: DdlContext, function: FunctionDesc) -> None:
 
 def find_routine(c: DdlContext, kind: str, which: Signature) -> FunctionDesc:
     """The routine that ALTER or DROP names."""
-    word = "procedure" if kind == "PROCEDURE" else "function"
+    word = "function" if kind == "ROUTINE" else kind.lower()
     st = c.statement()
     if which.name.schema is not None and not st.has_schema(which.name.schema):
         find_schema(c, which.name.schema)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
+
+from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TypeDesc, ViewDesc
@@ -19,21 +21,26 @@ from txndb.sql.exec.ddl import (
     types,
     views,
 )
+from txndb.sql.exec.ddl.aggregates import create_aggregate
 from txndb.sql.exec.ddl.alterviews import alter_relation, alter_view
 from txndb.sql.exec.ddl.composites import alter_composite, create_composite, keep_fields_in_step
 from txndb.sql.exec.ddl.context import DdlContext, Outcome
 from txndb.sql.exec.ddl.dependents import drop_dependents
 from txndb.sql.exec.ddl.descent.copies import follow_parents
+from txndb.sql.exec.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.exec.ddl.mentions import follow_renames, must_keep_meaning, with_schemas
 from txndb.sql.exec.ddl.routines import alter_routine, create_routine, drop_routines
+from txndb.sql.exec.ddl.statistics import change_statistics, create_statistics
 from txndb.sql.exec.ddl.triggers import alter_trigger, create_trigger, drop_trigger
 from txndb.sql.parse import ast
+from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
     AlterRoutine,
     AlterTrigger,
     AlterView,
+    CreateAggregate,
     CreateComposite,
     CreateRoutine,
     CreateTrigger,
@@ -44,7 +51,10 @@ from txndb.sql.parse.routinetree import (
 Handler = Callable[[DdlContext, Any], Awaitable[str]]
 
 _HANDLERS: dict[type, Handler] = {
-    ast.CreateTable: create.create_table,
+    ast.CreateTable: create_table_with_exclusions,
+    CreateAggregate: create_aggregate,
+    CreateStatistics: create_statistics,
+    ChangeStatistics: change_statistics,
     ast.Reindex: indexes.reindex,
     ast.CreateIndex: indexes.create_index,
     ast.CreateDatabase: create.create_database,
@@ -147,6 +157,21 @@ def _check_views(c: DdlContext, before: Catalog, node: ast.Statement, cascade: b
         raise
 
 
+async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> None:
+    """What CREATE SCHEMA makes in it, kind by kind, with the schema first in the search path."""
+    info = c.info
+    turns: dict[type, int] = {ast.CreateSequence: 0, ast.CreateView: 2, ast.CreateIndex: 3}
+    first = bool(info.temporary)
+    c.info = replace(info, search_path=(*info.search_path[:first], schema, *info.search_path[first:]))
+    for node in sorted(elements, key=lambda one: turns.get(type(one), 1)):
+        field = "table" if isinstance(node, ast.CreateIndex) else "name"
+        name = getattr(node, field)
+        if name.schema not in (None, schema):
+            raise sql_error("42P15", f'"{name}" is not in the schema that is being created')
+        await run_ddl(c, replace(node, **{field: replace(name, parts=(schema, name.name))}))
+    c.info = info
+
+
 async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     """Run one DDL statement."""
     before = context.catalog
@@ -156,6 +181,8 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     tag = await _HANDLERS[type(node)](context, node)
     if context.changed:
         await _consequences(context, before, node)
+    if isinstance(node, ast.CreateSchema):
+        await _fill_schema(context, node.name or node.role or "", node.elements)
     if gone := context.cascaded:
         context.note(f"drop cascades to {gone[0] if len(gone) == 1 else f'{len(gone)} other objects'}")
     catalog = context.catalog if context.changed else None

@@ -141,6 +141,10 @@ def with_renamed_column(table: TableDesc, old: str, new: str) -> TableDesc:
     """The table with a column under another name in all that is kept about it; the column itself is not renamed."""
     return msgspec.structs.replace(
         table,
+        statistics=tuple(
+            msgspec.structs.replace(one, expression=_renamed(one.expression, old, new))
+            for one in table.statistics
+        ),
         partition_key=tuple(
             msgspec.structs.replace(
                 part,

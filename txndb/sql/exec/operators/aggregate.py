@@ -16,6 +16,7 @@ from txndb.sql.exec.operators.sort import Reversed
 from txndb.sql.exec.sizes import rows_bytes
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Aggregate
+from txndb.sql.plan.functions import GATHER
 from txndb.sql.types import group_key, sort_key
 
 
@@ -66,13 +67,13 @@ class _Spec:
             self.distinct_key = keys[0] if len(keys) == 1 else _tuple_key(keys)
         self.order: Batch | None = None
         order = node.order_by
-        if node.distinct and (order or node.name in ("array_agg", "string_agg")):
+        if node.distinct and (order or node.name in ("array_agg", "string_agg", GATHER)):
             given = [item[0] for item in order]
             order = (*order, *((a, False, False) for a in node.args if a not in given))
         if order:
             self.order = _order_keys(builder, below, order)
         self.counts = node.name == "count" and not node.args
-        self.keeps_values = node.distinct or bool(order) or node.name in ("array_agg", "string_agg")
+        self.keeps_values = node.distinct or bool(order) or node.name in ("array_agg", "string_agg", GATHER)
         """Whether a group grows with its rows."""
 
     def start(self) -> list[Any]:

@@ -15,12 +15,14 @@ from txndb.sql.exec.ddl.run import run_ddl
 from txndb.sql.exec.ddl.spans import split_keys
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
+from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
     AlterRoutine,
     AlterTrigger,
     AlterView,
+    CreateAggregate,
     CreateComposite,
     CreateRoutine,
     CreateTrigger,
@@ -97,6 +99,9 @@ WORDS: dict[type, str] = {
     ast.Comment: "COMMENT",
 }
 OBJECT_STATEMENTS = (
+    CreateAggregate,
+    CreateStatistics,
+    ChangeStatistics,
     CreateRoutine,
     AlterRoutine,
     DropRoutine,

@@ -31,6 +31,7 @@ from txndb.sql.exec.ddl.family.merging import (
 )
 from txndb.sql.exec.ddl.stored import kept_check
 from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import EnableTrigger
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.types.core import type_by_oid
 
@@ -105,6 +106,11 @@ class Descent:
                 await self._everywhere(table, action)
             case ast.AddConstraint():
                 await self._add_constraint(table, action)
+            case EnableTrigger() if table.strategy and not self._only:
+                await self._do(table, action)
+                for trigger in table.triggers:
+                    if trigger.for_each_row and action.name in (None, trigger.name):
+                        await self._everywhere(table, replace(action, name=trigger.name))
             case _:
                 await self._do(table, action)
 

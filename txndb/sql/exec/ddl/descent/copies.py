@@ -6,7 +6,7 @@ So the statements that make, change and drop these know nothing of partitions. A
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import cast
 
 from msgspec.structs import replace
@@ -40,12 +40,9 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
             new = child.id not in getattr(old.get(parent.id, parent), "child_ids", ())
             await hand_indexes(c, again(c, parent), again(c, child), new=new, cascade=cascade)
     for parent in _partitioned(c, before):
-        states = {
-            t.id: t.state for t in getattr(parent if only else old.get(parent.id, parent), "triggers", ())
-        }
         for child in children_of(c.catalog, parent):
             await _hand_foreign_keys(c, parent, again(c, child))
-            await _hand_triggers(c, parent, again(c, child), states)
+            await _hand_triggers(c, parent, again(c, child))
     for parent in _partitioned(c, before):
         referenced = bool(parent.referenced_by) or parent.referenced_above
         for child in children_of(c.catalog, parent):
@@ -145,10 +142,8 @@ async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc)
     await test_rows(c, again(c, table), key)
 
 
-async def _hand_triggers(
-    c: DdlContext, parent: TableDesc, child: TableDesc, states: Mapping[int, str]
-) -> None:
-    """A copy is enabled or not as it was, unless its original's state is another than in `states`."""
+async def _hand_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+    """A copy is enabled or disabled by itself."""
     copies = {trigger.parent_id: trigger for trigger in child.triggers}
     child = replace(child, triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id))
     for trigger in parent.triggers:
@@ -159,7 +154,7 @@ async def _hand_triggers(
                 id=old.id,
                 parent_id=trigger.id,
                 columns=positions_in(child, parent, trigger.columns),
-                state=old.state if states.get(trigger.id) == trigger.state else trigger.state,
+                state=old.state,
                 comment=old.comment,
             )
             child = with_trigger(child, made)

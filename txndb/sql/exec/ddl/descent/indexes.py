@@ -33,6 +33,8 @@ def take_in_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
     for index in table.named_indexes:
         if index.lasting_id:
             continue
+        if index.operators:
+            raise FeatureNotSupportedError("exclusion constraints on partitioned tables are not supported")
         names = {table.column_at(position).name for position in index.columns}
         if (index.unique or index.deferral) and any(part.column not in names for part in table.partition_key):
             raise FeatureNotSupportedError(
@@ -70,7 +72,7 @@ def _definition(table: TableDesc, index: IndexDesc) -> ast.CreateIndex:
 
 
 def _may_be_part(child: TableDesc, part: IndexDesc, parent: TableDesc, whole: IndexDesc) -> bool:
-    kind = part.constraint >= whole.constraint and part.deferral == whole.deferral
+    kind = part.constraint >= whole.constraint and part.deferral == whole.deferral and not part.operators
     return kind and _definition(child, part) == _definition(parent, whole)
 
 
