@@ -51,6 +51,11 @@ class ObjectActions(FamilyActions):
     def create_aggregate(
         self, pos: int, or_replace: bool | None, which: Signature, options: list[RoutineOption]
     ) -> ast.Statement:
+        base = next((option for option in options if option.name == "basetype" and option.value), None)
+        if base is not None and not which.formals:
+            options.remove(base)
+            type_ = base.value if isinstance(base.value, ast.TypeName) else ast.TypeName((str(base.value),))
+            which = replace(which, formals=() if type_.name.lower() == "any" else (Formal("", type_),))
         return CreateAggregate(which, tuple(options), bool(or_replace), pos=pos)
 
     def create_statistics(

@@ -103,6 +103,8 @@ def parse_one(sql: str) -> ast.Statement:
 
 def _statement(sql: str, tokens: list[Token]) -> Generator[None, None, ast.Statement]:
     _refuse(tokens)
+    if tokens[0].kind == "CREATE":
+        tokens = _with_aggregate_arguments(tokens)
     try:
         tree = yield from _parser().parse_steps(sql, tokens, Actions(sql))
     except SqlError as error:
@@ -117,6 +119,18 @@ def _statement(sql: str, tokens: list[Token]) -> Generator[None, None, ast.State
     msgspec.structs.force_setattr(tree, "pos", tokens[0].start + 1)
     msgspec.structs.force_setattr(tree, "end", tokens[-2].end)
     return tree
+
+
+def _with_aggregate_arguments(tokens: list[Token]) -> list[Token]:
+    """The old form of CREATE AGGREGATE has BASETYPE among its options, which one token ahead look like arguments."""
+    kinds = [token.kind for token in tokens[:12]]
+    if kinds[3 if kinds[1:3] == ["OR", "REPLACE"] else 1] != "AGGREGATE" or "LPAR" not in kinds:
+        return tokens
+    at = kinds.index("LPAR")
+    if kinds[at + 2 : at + 3] != ["EQ"]:
+        return tokens
+    none = [Token(kind, "", tokens[at].start, tokens[at].start) for kind in ("LPAR", "STAR", "RPAR")]
+    return [*tokens[:at], *none, *tokens[at:]]
 
 
 def _made_table(tree: ast.Statement) -> ast.Statement:

@@ -41,10 +41,12 @@ class TemporaryTables:
         if catalog is None or schema is None or block.read_only:
             return
         for name, act in list(self.on_commit.items()):
-            if catalog.relation(self._info.database_id, name, schema.id) is None:
+            if (block.catalog or catalog).relation(self._info.database_id, name, schema.id) is None:
                 continue
             table = f'"{schema.name}"."{name.replace(chr(34), chr(34) * 2)}"'
-            await self._run(f"DROP TABLE {table}" if act == "DROP" else f"DELETE FROM {table}", block)
+            await self._run(
+                f"DROP TABLE {table} CASCADE" if act == "DROP" else f"DELETE FROM ONLY {table}", block
+            )
 
     async def drop(self) -> None:
         """DISCARD TEMP, and the end of the session. Where the cluster cannot be reached they are left behind."""

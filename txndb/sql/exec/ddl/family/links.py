@@ -159,6 +159,8 @@ async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDe
 async def detach(c: DdlContext, table: TableDesc, action: ast.Detach) -> TableDesc:
     """DETACH PARTITION; 23503 if one of its rows is referred to."""
     _must_be_partitioned(table)
+    for key in table.foreign_keys:  # a test that waits would no longer look into the partition
+        c.must_have_settled(table_of(c.catalog, key.table_id), "ALTER TABLE")
     _unlink(c, table, _table(c, action.name))
     table = table_of(c.catalog, table.id)
     for other, key in referring_above(c, table):
