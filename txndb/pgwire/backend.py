@@ -163,9 +163,9 @@ def backend_key_data(process_id: int, secret: int) -> bytes:
 
 
 def negotiate_protocol_version(minor: int, unrecognized: Sequence[str]) -> bytes:
-    """NegotiateProtocolVersion: the newest minor version spoken here, and the options not known."""
+    """NegotiateProtocolVersion: the newest version spoken here, major and minor, and the options not known."""
     names = b"".join(zstring(name) for name in unrecognized)
-    return message(b"v", pack_i32(minor) + pack_i32(len(unrecognized)) + names)
+    return message(b"v", pack_i32(3 << 16 | minor) + pack_i32(len(unrecognized)) + names)
 
 
 def copy_in_response(column_count: int, binary: bool = False) -> bytes:
@@ -419,7 +419,7 @@ def _read_columns(data: bytes) -> RowDescription:
 
 
 def _negotiate(data: bytes, at: int, stop: int) -> BackendMessage:
-    minor = unpack_i32(data, at)[0]
+    minor = unpack_i32(data, at)[0] & 0xFFFF
     count = unpack_i32(data, at + 4)[0]
     at += 8
     names = []
