@@ -54,8 +54,8 @@ class Connection(ConnectionState):
     async def cancel(self) -> None:
         await self._dialogue.cancel()
 
-    async def clone(self) -> Connection:
-        return Connection(await self._dialogue.clone())
+    async def clone(self, *, database: str = "", user: str = "") -> Connection:
+        return Connection(await self._dialogue.clone(database, user))
 
     async def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
         return await self.in_turn(self._dialogue.notifications(timeout))

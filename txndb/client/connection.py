@@ -10,8 +10,8 @@ from typing import Self, TypeVar
 
 from txndb.client import errors
 from txndb.client.cursor import Cursor
-from txndb.client.dial import APPLICATION_NAME
-from txndb.client.dialogue import Dialogue, read_arguments
+from txndb.client.dial import APPLICATION_NAME, Dialer
+from txndb.client.dialogue import Dialogue, Manner, read_arguments
 from txndb.client.errors import ProgrammingError
 from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters
@@ -101,8 +101,18 @@ class ConnectionState:
 class Connection(ConnectionState):
     """Made by `connect`."""
 
-    def __init__(self, dialogue: Dialogue) -> None:
-        super().__init__(dialogue)
+    def __init__(
+        self,
+        dialer: Dialer | Dialogue,
+        *,
+        paramstyle: str = "pyformat",
+        autocommit: bool = False,
+        settings: dict[str, str] | None = None,
+    ) -> None:
+        """Over a dialogue that is open, or a new one that the keywords describe."""
+        if not isinstance(dialer, Dialogue):
+            dialer = finish(Dialogue.open(dialer, BLOCKING, Manner(paramstyle, autocommit, settings or {})))
+        super().__init__(dialer)
         self._lock = threading.RLock()
 
     def _in_turn(self, steps: Steps[T]) -> T:
@@ -139,9 +149,9 @@ class Connection(ConnectionState):
         """From another thread: end the running statement with 57014."""
         finish(self._dialogue.cancel())
 
-    def clone(self) -> Connection:
-        """Another connection to the same place; of an in-memory database, to the same one."""
-        return Connection(finish(self._dialogue.clone()))
+    def clone(self, *, database: str = "", user: str = "") -> Connection:
+        """Another connection to the same place, also in memory; to the same database unless one is named."""
+        return Connection(finish(self._dialogue.clone(database, user)))
 
     def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
         """What NOTIFY has sent since last asked. Waits so many seconds for the first one; None: for ever."""

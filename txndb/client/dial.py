@@ -1,16 +1,20 @@
 """Opening conversations: over TCP to the first host of a target that answers, or to a node inside this process.
 
-Hosts are tried in order, starting at the one that answered last, so a program stays where it is until that host fails.
+Hosts are tried in order. A program stays where it is until that host fails, which is then the last to be tried.
 An embedded node is shared by all connections to the same directory in this process (which holds the lock on its files)
 and by `Connection.clone`; it closes with the last of them.
 """
 
 from __future__ import annotations
 
+import random
 import socket
+import struct
 import threading
+from contextlib import ExitStack
 from typing import Final, Protocol
 
+from txndb import silence
 from txndb.client.errors import Error, OperationalError, from_node, lost
 from txndb.client.target import Target
 from txndb.client.waiting import Waiter
@@ -21,13 +25,44 @@ APPLICATION_NAME: Final = "txndb"
 _REFUSALS_PASSED: Final = frozenset(("57P03", "57P01", "53300"))
 """A host that says this is alive but not for us now: the next one may do."""
 
-_DEAD_HOST_OPTIONS: Final = (
-    ("TCP_KEEPIDLE", 10),
-    ("TCP_KEEPINTVL", 5),
-    ("TCP_KEEPCNT", 3),
-)
-"""A host that lost its power sends no goodbye: after about 25 s without a sign of it the wait ends. There is no
-TCP_USER_TIMEOUT: it would also cut a COPY whose server is alive and holds us up."""
+_UNFIT: Final = {
+    "read-write": ("default_transaction_read_only", "in_hot_standby"),
+    "primary": ("in_hot_standby",),
+}
+"""By `target_session_attrs`: the reported parameters of which none may be on."""
+_OPPOSITES: Final = {"read-only": "read-write", "standby": "primary"}
+
+
+def _fits(wanted: str, reported: dict[str, str]) -> bool:
+    if wanted in _OPPOSITES:
+        return not _fits(_OPPOSITES[wanted], reported)
+    return all(reported.get(name) != "on" for name in _UNFIT.get(wanted, ()))
+
+
+def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
+    """A connection to one host; one that begins with a slash is the directory of a Unix socket."""
+    host, port = address
+    with ExitStack() as on_failure:
+        if host.startswith("/"):
+            made = on_failure.enter_context(socket.socket(socket.AF_UNIX))
+            made.settimeout(target.connect_timeout_s)
+            made.connect(f"{host}/.s.PGSQL.{port}")
+        else:
+            made = on_failure.enter_context(socket.create_connection(address, target.connect_timeout_s))
+            _tune(made, target)
+        on_failure.pop_all()
+    return made
+
+
+def _tune(sock: socket.socket, target: Target) -> None:
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    look = struct.pack("ll", *divmod(int(silence.LOOK_S * 1e6), 1_000_000))
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, look)
+    if target.keepalives:
+        silence.keep_probing(sock, unanswered_max=3)
+    for option, value in target.tcp_options:
+        if hasattr(socket, option):  # not every system has all of them
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
 
 class EmbeddedNode(Protocol):
@@ -43,7 +78,7 @@ class Dialer(Protocol):
     @property
     def where(self) -> str: ...
     async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire: ...
-    def share(self) -> Dialer: ...
+    def share(self, database: str = "", user: str = "") -> Dialer: ...
     def close(self) -> None: ...
 
 
@@ -52,7 +87,8 @@ class TcpDialer:
 
     def __init__(self, target: Target) -> None:
         self._target = target
-        self._first = 0
+        self._first = random.randrange(len(target.hosts)) if target.shuffled else 0
+        self._opened = False
 
     @property
     def where(self) -> str:
@@ -65,7 +101,7 @@ class TcpDialer:
         hosts = self._target.hosts
         failure: Error | None = None
         for offset in range(len(hosts)):
-            index = (self._first + offset) % len(hosts)
+            index = (self._first + self._opened + offset) % len(hosts)
             try:
                 wire = await self._open_host(hosts[index], settings, waiter)
             except OSError as error:
@@ -76,7 +112,7 @@ class TcpDialer:
                     raise
                 failure = error
             else:
-                self._first = index
+                self._first, self._opened = index, True
                 return wire
         assert failure is not None
         raise failure
@@ -85,24 +121,24 @@ class TcpDialer:
         target = self._target
 
         def dial() -> socket.socket:
-            made = socket.create_connection(host, timeout=target.connect_timeout_s)
-            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for option, value in _DEAD_HOST_OPTIONS:
-                if hasattr(socket, option):  # not every system has all of them
-                    made.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
-            return made
+            return open_socket(host, target)
 
         sock = await waiter.call(dial, socket.socket.close)
         wire = Wire(sock, dial, waiter)
         await wire.start(target.user, target.password, {"database": target.database, **settings})
+        if not _fits(target.session_attrs, wire.parameters):
+            wire.close()
+            raise lost(
+                f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}", "08001"
+            )
         sock.settimeout(None)
         return wire
 
-    def share(self) -> TcpDialer:
+    def share(self, database: str = "", user: str = "") -> TcpDialer:
         """For another connection to the same cluster."""
-        made = TcpDialer(self._target)
-        made._first = self._first
+        made = TcpDialer(self._target.entered_as(database, user))
+        if not self._target.shuffled:
+            made._first = self._first
         return made
 
     def close(self) -> None:
@@ -164,9 +200,9 @@ class EmbeddedDialer:
         )
         return wire
 
-    def share(self) -> EmbeddedDialer:
+    def share(self, database: str = "", user: str = "") -> EmbeddedDialer:
         """For another connection to the same node."""
-        return EmbeddedDialer(self._target, self._shared)
+        return EmbeddedDialer(self._target.entered_as(database, user), self._shared)
 
     def close(self) -> None:
         """Let go of the node; the last one closes it."""

@@ -105,11 +105,12 @@ class Dialogue:
             await waiter.call(dialer.close, lambda _: None)
             raise
 
-    async def clone(self) -> Dialogue:
+    async def clone(self, database: str = "", user: str = "") -> Dialogue:
         """Another one with the same place."""
         self.must_be_open()
+        text_bytes(database + user)
         manner = msgspec.structs.replace(self._manner, autocommit=self.autocommit)
-        return await Dialogue.open(self.dialer.share(), self._waiter, manner)
+        return await Dialogue.open(self.dialer.share(database, user), self._waiter, manner)
 
     async def close(self, waiter: Waiter | None = None) -> None:
         """Leave. An embedded node may have to stop: `waiter` says how that is waited for, if not as usual."""
@@ -184,7 +185,11 @@ class Dialogue:
         self.lost = False
         await self.wire.end_copy()
         if not self.wire.closed and self.wire.status != "I":
-            await self.wire.roundtrip(_ROLLBACK)
+            try:
+                await self.wire.roundtrip(_ROLLBACK)
+            except errors.OperationalError:
+                if not (self.wire.closed and self.reconnects):  # else the loss has done what was asked
+                    raise
 
     def must_be_open(self) -> None:
         """Raise when `close` was called."""
@@ -228,6 +233,8 @@ class Dialogue:
         """Run a statement, or without parameters several, and give all answers; what cursors are made of.
         SQLSTATE 08007, as from `commit`, when the answer to a COMMIT among them was lost."""
         text_bytes(sql)
+        if self.status != "I" and _ROLLS_BACK.fullmatch(sql) and not self.wire.alive():
+            self.lost = False
         lost_before = self.lost
         try:
             answers = await self._run(sql, parameters)
@@ -366,6 +373,7 @@ class Dialogue:
 _COMMITS: Final = re.compile(
     r"(?:^|;)(?:\s|--[^\n]*\n|/\*.*?\*/)*(?:COMMIT|END)\b", re.IGNORECASE | re.DOTALL
 )
+_ROLLS_BACK: Final = re.compile(r"\s*(?:ROLLBACK|ABORT)(?:\s+(?:WORK|TRANSACTION))?[\s;]*", re.IGNORECASE)
 _BEGIN: Final = frontend.query("BEGIN")
 _COMMIT: Final = frontend.query("COMMIT")
 _ROLLBACK: Final = frontend.query("ROLLBACK")

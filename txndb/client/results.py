@@ -108,7 +108,8 @@ class Results(Generic[C]):
         self._tag = answer.tag
         self._columns = answer.columns
         if answer.columns is not None:
-            self._loaders = [self._open().loaders.of(column.type_oid) for column in answer.columns]
+            loaders = getattr(self._open(), "loaders", None) or Loaders()  # a program's own wrapper has none
+            self._loaders = [loaders.of(column.type_oid) for column in answer.columns]
             self._rowcount = len(answer.rows)
         else:
             self._rowcount = _count(answer.tag)

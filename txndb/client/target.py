@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, unquote
 import msgspec
 
 from txndb.client.errors import InterfaceError
+from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, must_be_honoured
 
 DEFAULT_PORT: Final = 7432
 DEFAULT_USER: Final = "root"
@@ -28,11 +29,19 @@ class Target(msgspec.Struct, frozen=True):
     database: str = DEFAULT_DATABASE
     settings: tuple[tuple[str, str], ...] = ()
     connect_timeout_s: float | None = CONNECT_TIMEOUT_S
+    session_attrs: str = "any"
+    shuffled: bool = False
+    keepalives: bool = True
+    tcp_options: tuple[tuple[str, int], ...] = ()
 
     @property
     def embedded(self) -> bool:
         """The database runs in this process."""
         return not self.hosts
+
+    def entered_as(self, database: str, user: str) -> Target:
+        """The same place with another database or user; what is empty stays."""
+        return msgspec.structs.replace(self, database=database or self.database, user=user or self.user)
 
 
 def parse_target(target: str | os.PathLike[str] | None) -> Target:
@@ -58,40 +67,46 @@ def _parse_url(rest: str, scheme: str) -> Target:
     authority, _, database = rest.partition("/")
     credentials, at, host_list = authority.rpartition("@")
     user, _, password = credentials.partition(":") if at else ("", "", "")
-    settings = []
-    timeout: float | None = CONNECT_TIMEOUT_S
-    for name, value in parse_qsl(query, keep_blank_values=True):
-        if name == "connect_timeout":
-            timeout = _timeout(value)
-        elif name != "sslmode":
-            settings.append((name, value))
-        elif value in ("require", "verify-ca", "verify-full"):
-            raise InterfaceError(f"sslmode={value} is not supported: the server does not speak TLS yet")
-    hosts = tuple(_host(part, scheme) for part in host_list.split(",")) if host_list else (_host("", scheme),)
+    pairs = parse_qsl(query, keep_blank_values=True)
+    given = {name: value for name, value in pairs if name in KEYWORDS and value}
+    for name, value in given.items():
+        must_be_honoured(name, value)
+    settings = [pair for pair in pairs if pair[0] not in KEYWORDS]
+    if fallback := given.get("fallback_application_name"):
+        settings.insert(0, ("application_name", fallback))
+    tcp_options = {option: int(given.get(name, 0)) for name, option in TCP_OPTIONS.items()}
     return Target(
-        hosts=hosts,
-        user=unquote(user) or DEFAULT_USER,
-        password=unquote(password),
-        database=unquote(database) or DEFAULT_DATABASE,
+        hosts=_hosts(host_list, given, DEFAULT_PORT if scheme == "txndb://" else 5432),
+        user=given.get("user") or unquote(user) or DEFAULT_USER,
+        password=given.get("password") or unquote(password),
+        database=given.get("dbname") or unquote(database) or DEFAULT_DATABASE,
         settings=tuple(settings),
-        connect_timeout_s=timeout,
+        connect_timeout_s=float(given.get("connect_timeout", CONNECT_TIMEOUT_S)) or None,
+        session_attrs=given.get("target_session_attrs", "any"),
+        shuffled=given.get("load_balance_hosts") == "random",
+        keepalives=int(given.get("keepalives", 1)) != 0,
+        tcp_options=tuple(pair for pair in tcp_options.items() if pair[1]),
     )
 
 
-def _timeout(text: str) -> float | None:
-    """Seconds; None, which is no limit, for 0 (as in libpq)."""
-    if not text.isdecimal():
-        raise InterfaceError(f"connect_timeout={text} is not a whole number of seconds")
-    return float(text) or None
+def _hosts(host_list: str, given: dict[str, str], default_port: int) -> tuple[tuple[str, int], ...]:
+    """Parameters override what stands before the path, and one port serves all hosts, as in libpq."""
+    written = [_host_and_port(part) for part in host_list.split(",")]
+    named = given.get("hostaddr") or given.get("host")
+    hosts = named.split(",") if named else [unquote(host) for host, _ in written]
+    ports = given["port"].split(",") if "port" in given else [port for _, port in written]
+    if len(ports) == 1:
+        ports *= len(hosts)
+    if len(ports) != len(hosts):
+        raise InterfaceError(f"could not match {len(ports)} ports to {len(hosts)} hosts")
+    for port in ports:
+        if port and not (port.isdecimal() and 0 < int(port) <= _PORT_MAX):
+            raise InterfaceError(f"{port!r} is not a port")
+    return tuple(
+        (host or "127.0.0.1", int(port or default_port)) for host, port in zip(hosts, ports, strict=True)
+    )
 
 
-def _host(part: str, scheme: str) -> tuple[str, int]:
-    default = DEFAULT_PORT if scheme == "txndb://" else 5432
-    if part.startswith("["):
-        host, _, port = part[1:].partition("]")
-        port = port.removeprefix(":")
-    else:
-        host, _, port = part.partition(":")
-    if port and not (port.isdecimal() and 0 < int(port) <= _PORT_MAX):
-        raise InterfaceError(f"{port!r} is not a port")
-    return unquote(host) or "127.0.0.1", int(port) if port else default
+def _host_and_port(part: str) -> tuple[str, str]:
+    host, _, port = part[1:].partition("]") if part.startswith("[") else part.partition(":")
+    return host, port.removeprefix(":") if part.startswith("[") else port

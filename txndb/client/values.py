@@ -176,13 +176,14 @@ def Binary(value: bytes | bytearray | memoryview | str) -> bytes:
 class TypeObject:
     """A PEP 249 type object: equal to every type code (OID) it covers."""
 
-    def __init__(self, name: str, oids: tuple[int, ...]) -> None:
+    def __init__(self, name: str, oids: tuple[int, ...], *, all_but: bool = False) -> None:
+        self._all_but = all_but
         self._name = name
         self._oids = frozenset(oids)
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, int):
-            return other in self._oids
+            return (other in self._oids) != self._all_but
         return self is other
 
     def __hash__(self) -> int:
@@ -192,8 +193,12 @@ class TypeObject:
         return self._name
 
 
-STRING: Final = TypeObject("STRING", (18, 19, 25, 1042, 1043, 705, 2275))
-BINARY: Final = TypeObject("BINARY", (17,))
-NUMBER: Final = TypeObject("NUMBER", (20, 21, 23, 700, 701, 1700))
-DATETIME: Final = TypeObject("DATETIME", (1082, 1083, 1114, 1184, 1186, 1266))
+_NUMBERS: Final = (16, 20, 21, 23, 700, 701, 1700)
+_TIMES: Final = (1082, 1083, 1114, 1184, 1186, 1266)
+
+BINARY: Final = TypeObject("BINARY", (BYTEA_OID,))
+NUMBER: Final = TypeObject("NUMBER", _NUMBERS)
+DATETIME: Final = TypeObject("DATETIME", _TIMES)
 ROWID: Final = TypeObject("ROWID", (26,))
+STRING: Final = TypeObject("STRING", (BYTEA_OID, 26, *_NUMBERS, *_TIMES), all_but=True)
+"""PEP 249 wants every type code to equal one of the five: this one takes all that are left."""

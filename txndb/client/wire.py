@@ -17,23 +17,21 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
+from txndb import silence
 from txndb.client.errors import (
     Error,
     InterfaceError,
     InternalError,
-    NotSupportedError,
     ProgrammingError,
     from_fields,
     lost,
 )
+from txndb.client.passwords import Login
 from txndb.client.waiting import BLOCKING, Waiter, poll
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 
 RECEIVE_BYTES: Final = 256 * 1024
-SEND_BYTES_WHOLE: Final = 64 * 1024
-"""Requests up to here are sent in one go: they fit the sockets' buffers, also while the server does not read."""
-
 CANCEL_TIMEOUT_S: Final = 10.0
 
 Dial = Callable[[], socket.socket]
@@ -94,11 +92,13 @@ class Wire:
     async def start(self, user: str, password: str, parameters: dict[str, str]) -> None:
         """The start-up conversation; raises the server's refusal."""
         await self._send(frontend.startup({"user": user, **parameters}))
+        login = Login(user, password)
         try:
             while True:
                 message = await self._next_message()
                 if isinstance(message, backend.Authentication):
-                    await self._authenticate(message, password)
+                    if (reply := login.answer(message.code, message.data)) is not None:
+                        await self._send(frontend.password(reply))
                 elif isinstance(message, backend.ReadyForQuery):
                     self.status = message.status
                     return
@@ -109,16 +109,6 @@ class Wire:
         except BaseException:
             self.close()
             raise
-
-    async def _authenticate(self, message: backend.Authentication, password: str) -> None:
-        if message.code == 0:
-            return
-        if message.code == 3:
-            if not password:
-                raise InterfaceError("the server asks for a password and none was given", sqlstate="28P01")
-            await self._send(frontend.password(password.encode() + b"\0"))
-            return
-        raise NotSupportedError(f"the server asks for authentication method {message.code}", sqlstate="0A000")
 
     def close(self) -> None:
         """Leave; the server rolls back what is open."""
@@ -160,10 +150,7 @@ class Wire:
         if self._sock is None:
             raise lost("the connection is closed", "08003")
         try:
-            if self._waiter.blocks and len(data) <= SEND_BYTES_WHOLE:
-                self._sock.sendall(data)
-            else:
-                await self._send_and_read(self._sock, data)
+            await self._send_and_read(self._sock, data)
         except OSError as error:
             farewell = self._farewell()
             raise farewell or lost(f"the connection was lost: {error.strerror or error}") from error
@@ -180,9 +167,18 @@ class Wire:
                 left = left[sock.send(left, socket.MSG_DONTWAIT) :]
             if not left:
                 return
-            events = await self._waiter.ready(sock, select.POLLIN | select.POLLOUT, None)
+            events = await self._ready(sock, select.POLLIN | select.POLLOUT)
             if events & ~select.POLLOUT:
                 self._read_more(sock)
+
+    async def _ready(self, sock: socket.socket, events: int, timeout_s: float | None = None) -> int:
+        """`Waiter.ready`; without a timeout, for as long as the server's machine is there."""
+        if timeout_s is not None or self._local:
+            return await self._waiter.ready(sock, events, timeout_s)
+        while not (came := await self._waiter.ready(sock, events, silence.LOOK_S)):
+            if silence.has_vanished(sock):
+                raise TimeoutError(errno.ETIMEDOUT, "the server's machine does not answer")
+        return came
 
     def _read_more(self, sock: socket.socket) -> None:
         """Read what is there. The end of the connection is an error: something is to be sent."""
@@ -211,7 +207,12 @@ class Wire:
             raise lost("the connection is closed", "08003")
         try:
             sock = self._sock
-            data = sock.recv(RECEIVE_BYTES) if self._waiter.blocks else await self._receive_when_ready(sock)
+            try:
+                data = sock.recv(RECEIVE_BYTES) if self._waiter.blocks else None
+            except BlockingIOError:  # SO_RCVTIMEO: a long wait, which has to be watched
+                data = None
+            if data is None:
+                data = await self._receive_when_ready(sock)
         except OSError as error:
             self._drop()
             raise lost(f"the connection was lost: {error.strerror or error}") from error
@@ -221,7 +222,7 @@ class Wire:
         return self._parser.feed(data)
 
     async def _receive_when_ready(self, sock: socket.socket) -> bytes:
-        while await self._waiter.ready(sock, select.POLLIN, sock.gettimeout()):
+        while await self._ready(sock, select.POLLIN, sock.gettimeout()):
             with contextlib.suppress(BlockingIOError):
                 return sock.recv(RECEIVE_BYTES, socket.MSG_DONTWAIT)
         raise TimeoutError(errno.ETIMEDOUT, "timed out")

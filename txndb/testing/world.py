@@ -298,8 +298,8 @@ class _Dialer:
         assert failure is not None
         raise failure
 
-    def share(self) -> _Dialer:
-        return _Dialer(self._world, list(self._order), self._user, self._database)
+    def share(self, database: str = "", user: str = "") -> _Dialer:
+        return _Dialer(self._world, list(self._order), user or self._user, database or self._database)
 
     def close(self) -> None:
         """Nothing is held."""

@@ -9,6 +9,7 @@ from typing import Final
 from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
 from txndb.pgwire import backend
 from txndb.server.pg.contract import WireNotice
+from txndb.silence import keep_probing
 
 DEFAULT_DATABASE: Final = "defaultdb"
 
@@ -28,13 +29,8 @@ BASE_PARAMETERS: Final = {
 }
 """What PostgreSQL reports at start-up; the session's own values come on top."""
 
-DEAD_CLIENT_OPTIONS: Final = (
-    ("TCP_KEEPIDLE", 30),
-    ("TCP_KEEPINTVL", 10),
-    ("TCP_KEEPCNT", 3),
-    ("TCP_USER_TIMEOUT", 300_000),
-)
-"""A client whose machine vanished holds its locks for about a minute, or five where an answer was still under way."""
+_UNSENT_MS: Final = 300_000
+"""Ends a client whose unread answer lies wholly in the kernel, where the bound `unread` does not see it."""
 
 _OPTION: Final = re.compile(r"(?:-c\s*|--)([A-Za-z0-9_.\-]+)=((?:\\.|[^\s\\])*)")
 
@@ -44,10 +40,9 @@ def tune_socket(sock: socket.socket | None) -> None:
     if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in DEAD_CLIENT_OPTIONS:
-        if hasattr(socket, option):  # not every system has all of them
-            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+    keep_probing(sock, unanswered_max=6)
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _UNSENT_MS)
 
 
 def must_be_local(peer: object) -> None:

@@ -5,6 +5,7 @@ Invariants:
 2. Whoever writes waits at the transport's high-water mark (`drain`), for at most `unread_us`: a client that leaves its
    answer unread for that long is disconnected.
 3. After the connection is lost every wait ends with `GoneError`.
+4. A client whose machine vanished counts as lost (`txndb.silence`), also while reading pauses.
 
 It does not know what messages mean. Driven by asyncio and by the task of `connection.PgConnection`.
 """
@@ -13,9 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from collections import deque
 from typing import Any, Final, Protocol, cast
 
+from txndb import silence
 from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
 from txndb.server.pg.clienttext import answers_out, converted, strings_in
@@ -66,10 +69,24 @@ class PgStream(asyncio.Protocol):
         self.writing_paused = False
         self.gone = False
         self._encoding: Encoding | None = None
+        self._next_look: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of asyncio's
         self._reader.on_open(self._transport)
+        if (sock := transport.get_extra_info("socket")) is not None:
+            self._look_later(sock)
+
+    def _look_later(self, sock: socket.socket) -> None:
+        self._next_look = asyncio.get_running_loop().call_later(silence.LOOK_S, self._look, sock)
+
+    def _look(self, sock: socket.socket) -> None:
+        assert self._transport is not None
+        if silence.has_vanished(sock):
+            log.warning("connection %d: the client has vanished", self._reader.process_id)
+            self._transport.abort()
+        else:
+            self._look_later(sock)
 
     # in
 
@@ -91,6 +108,8 @@ class PgStream(asyncio.Protocol):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
+        if self._next_look is not None:
+            self._next_look.cancel()
         self._lost()
 
     def pause_writing(self) -> None:

@@ -1,0 +1,57 @@
+"""libpq's connection parameters: which there are, and which of their values this driver can honour.
+
+A demand for protection that it cannot give is refused, never passed over. Any other name is a setting of the session.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.client.errors import InterfaceError
+
+TCP_OPTIONS: Final = {
+    "keepalives_idle": "TCP_KEEPIDLE",
+    "keepalives_interval": "TCP_KEEPINTVL",
+    "keepalives_count": "TCP_KEEPCNT",
+    "tcp_user_timeout": "TCP_USER_TIMEOUT",
+}
+_NUMBERS: Final = ("connect_timeout", "keepalives", *TCP_OPTIONS)
+_DIGITS_MAX: Final = 9
+_TEXTS: Final = ("host", "hostaddr", "port", "dbname", "user", "password", "fallback_application_name")
+_CHOICES: Final = {
+    "target_session_attrs": ("any", "read-write", "read-only", "primary", "standby", "prefer-standby"),
+    "load_balance_hosts": ("disable", "random"),
+    "sslmode": ("disable", "allow", "prefer"),
+    "requiressl": ("0",),
+    "ssl": ("false",),
+    "sslnegotiation": ("postgres",),
+    "sslcertmode": ("disable", "allow"),
+    "gssencmode": ("disable", "prefer"),
+    "channel_binding": ("disable", "prefer"),
+    "min_protocol_version": ("3.0",),
+    "max_protocol_version": ("3.0", "3.2", "latest"),
+}
+_NEED_TLS: Final = ("sslmode=require", "sslmode=verify-ca", "sslmode=verify-full", "sslrootcert=system")
+_WITHOUT_EFFECT: Final = (
+    *("sslcert", "sslkey", "sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "sslsni", "sslcompression"),
+    *("sslkeylogfile", "ssl_min_protocol_version", "ssl_max_protocol_version"),
+    *("krbsrvname", "gsslib", "gssdelegation"),
+)
+"""They matter only once TLS or GSSAPI is spoken."""
+_REFUSED: Final = (
+    *("service", "passfile", "requirepeer", "require_auth", "scram_client_key", "scram_server_key"),
+    *("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"),
+)
+KEYWORDS: Final = frozenset((*_NUMBERS, *_TEXTS, *_CHOICES, *_WITHOUT_EFFECT, *_REFUSED))
+
+
+def must_be_honoured(name: str, value: str) -> None:
+    """`InterfaceError` for a parameter that is wrong, or asks for what the driver cannot do."""
+    if f"{name}={value}" in _NEED_TLS:
+        raise InterfaceError(f"{name}={value} is not supported: the server does not speak TLS yet")
+    if name in _REFUSED:
+        raise InterfaceError(f"the connection parameter {name} is not supported")
+    if name in _CHOICES and value not in _CHOICES[name]:
+        raise InterfaceError(f"{name}={value} is not supported: use {' or '.join(_CHOICES[name])}")
+    if name in _NUMBERS and not (value.isdecimal() and len(value) <= _DIGITS_MAX):
+        raise InterfaceError(f"{name}={value} is not a whole number of at most {_DIGITS_MAX} digits")
