@@ -223,3 +223,20 @@ def test_help_names_every_model_and_the_exit_status() -> None:
     assert "total-queue" in result.output
     assert "64 wrong usage" in result.output
     assert isinstance(main, click.Group)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_history_with_a_byte_order_mark(encoding: str) -> None:
+    text = "\r\n".join(map(json.dumps, _LINES)).encode(encoding)
+    assert CliRunner().invoke(main, ["check", "-", "--model", "register"], input=text).exit_code == 0
+
+
+def test_a_key_that_is_proven_wrong_ends_the_search_of_hard_ones() -> None:
+    lines = []
+    for key, width in (("hard", 9), ("plain", 1)):
+        appends = [{"process": n, "f": "append", "value": str(n)} for n in range(width)]
+        for calls in (appends, [{"process": 0, "f": "get", "value": "never"}]):
+            lines += [{**call, "key": key, "type": kind} for kind in ("invoke", "ok") for call in calls]
+    result = CliRunner().invoke(main, ["check", "-", "--model", "kv"], input=json.dumps(lines))
+    assert result.exit_code == 1
+    assert "note: key 'hard'" in result.output and "key 'plain'" in result.output

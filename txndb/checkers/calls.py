@@ -107,13 +107,27 @@ def _looks_keyed(ops: Sequence[Op], reads: frozenset[str]) -> bool:
     return read
 
 
-def judge_each_key(ops: Sequence[Op], model: str, judge: Callable[[list[Op]], Verdict]) -> Verdict:
-    """One verdict from the verdicts on each key's operations: an object is right if each of its keys is."""
+def judge_each_key(
+    ops: Sequence[Op],
+    model: str,
+    judge: Callable[[list[Op]], Verdict],
+    *harder: Callable[[list[Op]], Verdict],
+) -> Verdict:
+    """One verdict from the verdicts on each key's operations: an object is right if each of its keys is.
+
+    Undecided keys go to the `harder` judges in turn, but only while no key is proven wrong."""
+    parts = by_key(ops)
+    verdicts = {key: judge(part) for key, part in parts.items()}
+    wrong = any(verdict.valid is False for verdict in verdicts.values())
+    for again in harder:
+        for key, part in parts.items():
+            if not wrong and verdicts[key].valid is None:
+                verdicts[key] = again(part)
+                wrong = verdicts[key].valid is False
     anomalies: list[Anomaly] = []
     notes = []
     valid: bool | None = True
-    for key, part in by_key(ops).items():
-        verdict = judge(part)
+    for key, verdict in verdicts.items():
         name = "" if key is None else f"key {key!r}: "
         anomalies += [msgspec.structs.replace(found, text=name + found.text) for found in verdict.anomalies]
         if verdict.note:

@@ -87,16 +87,23 @@ def check(
     """
     known = frozen_calls(calls)
     calls = blur(known)
-    budget = min(steps_max, _STEPS_FIRST)
-    while True:
+    for budget in budgets(steps_max):
         judgement = sweep(calls, initial, step, budget, pure)
         if judgement.valid is None:
             judgement = search(calls, initial, step, budget, pure)
-        if judgement.valid is not None or budget == steps_max:
-            if judgement.stuck is not None:
-                judgement.stuck = known[calls.index(judgement.stuck)]
-            return judgement
-        budget = min(steps_max, _STEPS_GROWTH * budget)
+        if judgement.valid is not None:
+            break
+    if judgement.stuck is not None:
+        judgement.stuck = known[calls.index(judgement.stuck)]
+    return judgement
+
+
+def budgets(steps_max: int) -> list[int]:
+    """The steps of each turn."""
+    turns = [min(steps_max, _STEPS_FIRST)]
+    while turns[-1] < steps_max:
+        turns.append(min(steps_max, _STEPS_GROWTH * turns[-1]))
+    return turns
 
 
 def sweep(

@@ -31,9 +31,9 @@ from txndb.checkers import (
     sets,
     uniqueids,
 )
-from txndb.checkers.calls import HistoryError, frozen, judge_each_key, with_keys_split
+from txndb.checkers.calls import HistoryError, by_key, frozen, judge_each_key, with_keys_split
 from txndb.checkers.history import Op
-from txndb.checkers.linearizability import STEPS_MAX
+from txndb.checkers.linearizability import STEPS_MAX, budgets
 from txndb.checkers.verdict import Verdict
 
 
@@ -90,7 +90,14 @@ def judge(ops: Sequence[Op], name: str, options: Options | None = None) -> Verdi
     if not ops or not model.reads:
         return model.check(ops, options)
     apart = model.whole(with_keys_split(ops, reads=model.reads, wanted=options.keyed))
-    return judge_each_key(apart, name, lambda part: model.check(part, options))
+
+    def within(steps_max: int) -> Callable[[list[Op]], Verdict]:
+        return lambda part: model.check(part, msgspec.structs.replace(options, steps_max=steps_max))
+
+    several = len(by_key(apart)) > 1
+    return judge_each_key(
+        apart, name, *map(within, budgets(options.steps_max) if several else [options.steps_max])
+    )
 
 
 def _register(ops: Sequence[Op], options: Options) -> Verdict:

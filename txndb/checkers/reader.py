@@ -8,6 +8,7 @@ a broken pipe, not a history. What else an operation carries is not looked at.
 
 from __future__ import annotations
 
+import json
 from typing import Any, Final
 
 import msgspec
@@ -24,12 +25,21 @@ def read_history(text: bytes) -> list[Op]:
     """The operations of numbered processes, in order; raises `HistoryError` with the line at fault."""
     ops: list[Op] = []
     last = -1
-    for where, raw in _objects(text):
+    for where, raw in _objects(_as_utf8(text)):
         op = _operation(where, raw, last + 1)
         last = op.index if op is not None else _index(where, raw, last + 1)
         if op is not None:
             ops.append(op)
     return ops
+
+
+def _as_utf8(text: bytes) -> bytes:
+    """Without a byte-order mark; PowerShell's `>` writes UTF-16."""
+    encoding = json.detect_encoding(text)
+    try:
+        return text if encoding == "utf-8" else text.decode(encoding).encode()
+    except UnicodeError as error:
+        raise HistoryError(f"not text: {error}") from error
 
 
 def _objects(text: bytes) -> list[tuple[str, Any]]:
