@@ -1,9 +1,7 @@
 """`txndb bench`: small workloads against any PostgreSQL URL, txndb's or PostgreSQL's own.
 
 The client shares its machine with what it measures, so it must cost little: one thread a client, statements
-prepared once and run
-through libpq's blocking `exec_prepared` (`psycopg.pq`), which holds the interpreter's lock only to make the
-parameters.
+prepared once, no result converted. It speaks through libpq where psycopg is installed, else through txndb's driver.
 
     insert  one row with a new key
     update  one row chosen at random
@@ -21,20 +19,20 @@ import random
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from typing import Final, Protocol
 
 import msgspec
-import psycopg
-from psycopg import pq
 
+from txndb.client import Error
 from txndb.errors import SqlError
+from txndb.tools.lines import Line, OwnLine
 
 WARM_UP_S: Final = 0.5
 LOAD_BATCH_ROWS: Final = 1000
 WORKLOADS: Final = ("insert", "update", "select", "bank", "tpcb")
 ROWS_PER_BRANCH: Final = 1000
 _RETRY: Final = b"40001"
-_OK: Final = (pq.ExecStatus.COMMAND_OK, pq.ExecStatus.TUPLES_OK)
 
 
 class BenchResult(msgspec.Struct, frozen=True):
@@ -53,11 +51,20 @@ class BenchResult(msgspec.Struct, frozen=True):
 
 
 class StatementError(Exception):
-    """A statement failed; `sqlstate` is empty when the connection is gone."""
+    """A statement failed, or the connection is gone."""
 
     def __init__(self, sqlstate: bytes, message: str) -> None:
         super().__init__(message)
         self.sqlstate = sqlstate
+
+
+def open_line(url: str) -> Line:
+    """A connection through the best driver that is installed."""
+    try:
+        from txndb.tools.libpq import LibpqLine
+    except ImportError:
+        return OwnLine(url)
+    return LibpqLine(url)
 
 
 class Client:
@@ -72,82 +79,75 @@ class Client:
         self.first_error = ""
         self._url = url
         self._statements: list[tuple[bytes, bytes]] = []
-        self._connection = psycopg.Connection.connect(url, autocommit=True)
-        self._pg = self._connection.pgconn
+        self._line = open_line(url)
 
     def prepare(self, name: str, sql: str) -> bytes:
         """Prepare a statement; the name to run it by."""
         key = name.encode()
         self._statements.append((key, sql.encode()))
-        self._check(self._pg.prepare(key, sql.encode()))
+        self._line.prepare(key, sql.encode())
         return key
 
-    def run(self, statement: bytes, *params: int | str) -> pq.abc.PGresult:
-        """Run a prepared statement; `StatementError` if it fails."""
-        values = [str(param).encode() for param in params]
-        return self._check(self._pg.exec_prepared(statement, values))
+    def run(self, statement: bytes, *params: int | str) -> int:
+        """Run a prepared statement and count its rows; `StatementError` if it fails."""
+        try:
+            return self._line.run(statement, [str(param).encode() for param in params])
+        except Error as error:
+            raise StatementError(error.sqlstate.encode(), error.message) from error
 
     def simple(self, sql: bytes) -> None:
         """Run BEGIN, COMMIT or ROLLBACK."""
-        self._check(self._pg.exec_(sql))
+        try:
+            self._line.execute(sql)
+        except Error as error:
+            raise StatementError(error.sqlstate.encode(), error.message) from error
 
     def give_up(self) -> None:
         """After a failed transaction: be outside of one, on a live connection."""
-        if self._pg.status != pq.ConnStatus.OK:
-            self._connection.close()
-            self._connection = psycopg.Connection.connect(self._url, autocommit=True)
-            self._pg = self._connection.pgconn
+        if self._line.broken:
+            self._line.close()
+            self._line = open_line(self._url)
             for name, sql in self._statements:
-                self._check(self._pg.prepare(name, sql))
-        elif self._pg.transaction_status != pq.TransactionStatus.IDLE:
+                self._line.prepare(name, sql)
+        elif not self._line.idle:
             self.simple(b"ROLLBACK")
 
     def close(self) -> None:
-        self._connection.close()
-
-    @staticmethod
-    def _check(result: pq.abc.PGresult) -> pq.abc.PGresult:
-        if result.status not in _OK:
-            sqlstate = result.error_field(pq.DiagnosticField.SQLSTATE) or b""
-            raise StatementError(sqlstate, result.error_message.decode("utf-8", "replace").strip())
-        return result
+        self._line.close()
 
 
 class Workload(Protocol):
     """Tables, and one transaction on them."""
 
-    def load(self, connection: psycopg.Connection[tuple[object, ...]], rows: int) -> None:
+    def load(self, connection: Line, rows: int) -> None:
         """Create and fill the tables."""
 
     def transaction(self, client: Client) -> Callable[[], None]:
         """Prepare what is needed on a client; the returned function runs one transaction once."""
 
 
-def is_txndb(connection: psycopg.Connection[tuple[object, ...]]) -> bool:
+def is_txndb(connection: Line) -> bool:
     """Whether the server is txndb, by the version it reports."""
-    return "txndb" in (connection.info.parameter_status("server_version") or "")
+    return "txndb" in connection.version
 
 
-def create(connection: psycopg.Connection[tuple[object, ...]], table: str, columns: str) -> None:
+def create(connection: Line, table: str, columns: str) -> None:
     """A fresh table."""
     connection.execute(f"DROP TABLE IF EXISTS {table}".encode())
     connection.execute(f"CREATE TABLE {table} ({columns})".encode())
 
 
-def fill(
-    connection: psycopg.Connection[tuple[object, ...]], table: str, rows: Sequence[tuple[object, ...]]
-) -> None:
+def fill(connection: Line, table: str, rows: Sequence[tuple[object, ...]]) -> None:
     """Load rows in several transactions, so that no one of them grows large."""
     for begin in range(0, len(rows), LOAD_BATCH_ROWS):
-        with connection.cursor().copy(f"COPY {table} FROM STDIN".encode()) as copy:
-            for row in rows[begin : begin + LOAD_BATCH_ROWS]:
-                copy.write_row(row)
+        lines = ["\t".join(map(str, row)) + "\n" for row in rows[begin : begin + LOAD_BATCH_ROWS]]
+        connection.copy(f"COPY {table} FROM STDIN", "".join(lines).encode())
 
 
 class Insert:
     """One new row a transaction; keys of different clients are far apart, as hashed or client-prefixed ones are."""
 
-    def load(self, connection: psycopg.Connection[tuple[object, ...]], rows: int) -> None:
+    def load(self, connection: Line, rows: int) -> None:
         create(connection, "bench_insert", "id BIGINT PRIMARY KEY, value TEXT NOT NULL")
 
     def transaction(self, client: Client) -> Callable[[], None]:
@@ -169,7 +169,7 @@ class _Rows:
     def __init__(self) -> None:
         self.rows = 0
 
-    def load(self, connection: psycopg.Connection[tuple[object, ...]], rows: int) -> None:
+    def load(self, connection: Line, rows: int) -> None:
         self.rows = rows
         create(connection, "bench_rows", "id INT PRIMARY KEY, number BIGINT NOT NULL, value TEXT NOT NULL")
         fill(connection, "bench_rows", [(i, 0, "v" * 100) for i in range(rows)])
@@ -194,7 +194,7 @@ class Select(_Rows):
         statement = client.prepare("bench", "SELECT value FROM bench_rows WHERE id = $1")
 
         def once() -> None:
-            if client.run(statement, client.rand.randrange(self.rows)).ntuples != 1:
+            if client.run(statement, client.rand.randrange(self.rows)) != 1:
                 raise StatementError(b"P0002", "a row is missing")
 
         return once
@@ -206,7 +206,7 @@ class Bank:
     def __init__(self) -> None:
         self.half = 0
 
-    def load(self, connection: psycopg.Connection[tuple[object, ...]], rows: int) -> None:
+    def load(self, connection: Line, rows: int) -> None:
         self.half = max(1, rows // 2)
         create(connection, "bench_bank", "id INT PRIMARY KEY, balance BIGINT NOT NULL")
         if is_txndb(connection):
@@ -234,7 +234,7 @@ class Tpcb:
     def __init__(self) -> None:
         self.rows = self.branches = self.tellers = 0
 
-    def load(self, connection: psycopg.Connection[tuple[object, ...]], rows: int) -> None:
+    def load(self, connection: Line, rows: int) -> None:
         self.rows, self.branches = rows, max(1, rows // ROWS_PER_BRANCH)
         self.tellers = 10 * self.branches
         for name, count in (("accounts", rows), ("tellers", self.tellers), ("branches", self.branches)):
@@ -282,10 +282,10 @@ def run_bench(name: str, urls: Sequence[str], clients: int, seconds: float, rows
     """Load, warm up, measure. Clients are spread over the URLs."""
     workload = make_workload(name)
     try:
-        with psycopg.Connection.connect(urls[0], autocommit=True) as connection:
+        with closing(open_line(urls[0])) as connection:
             workload.load(connection, rows)
         crew = [Client(urls[i % len(urls)], i) for i in range(clients)]
-    except psycopg.Error as e:
+    except Error as e:
         raise SqlError(e.sqlstate or "08006", f"cannot prepare the benchmark: {str(e).strip()}") from None
     gate = threading.Barrier(clients + 1)
     threads = [
@@ -326,7 +326,7 @@ def _one(client: Client, once: Callable[[], None], end_s: float) -> bool:
             error = e
         try:
             client.give_up()
-        except (StatementError, psycopg.Error) as e:
+        except (StatementError, Error) as e:
             error = StatementError(b"08006", str(e))
             time.sleep(0.1)  # the server is away: do not dial it in a tight loop
         if error.sqlstate != _RETRY:

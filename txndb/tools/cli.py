@@ -25,8 +25,7 @@ def demo(
     ctx: click.Context, nodes: int, seconds: float, no_kill: bool, as_json: bool, execute: str | None
 ) -> None:
     """A cluster of real processes loses its leader under load and keeps every cent."""
-    import psycopg
-
+    from txndb.client import Error
     from txndb.errors import TxndbError
     from txndb.server.main import explain
     from txndb.tools.demo_cli import run_demo
@@ -35,7 +34,7 @@ def demo(
         ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute)
     except TxndbError as e:
         fail(explain(e), 1)
-    except psycopg.Error as e:
+    except Error as e:
         fail(f"the demo failed: {str(e).strip()}", 1)
     if not ok:
         sys.exit(1)

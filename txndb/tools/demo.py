@@ -25,9 +25,10 @@ from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
-import psycopg
-from psycopg.rows import TupleRow
 
+from txndb import aio
+from txndb.aio import Connection
+from txndb.client import Error, InterfaceError, OperationalError
 from txndb.errors import TxndbError
 from txndb.server.peers.rpc import RpcClient
 from txndb.tools.localcluster import LocalCluster, LocalNode
@@ -40,9 +41,7 @@ AGREE_TIMEOUT_S: Final = 20.0
 RECONNECT_S: Final = 0.05
 READ_EVERY_S: Final = 0.5
 CALL_TIMEOUT_US: Final = 5_000_000
-_LOST: Final = (psycopg.OperationalError, psycopg.InterfaceError)
-
-Connection = psycopg.AsyncConnection[TupleRow]
+_LOST: Final = (OperationalError, InterfaceError)
 
 
 class DemoResult(msgspec.Struct, frozen=True):
@@ -171,10 +170,8 @@ class Demo:
         await conn.execute("CREATE TABLE transfers (id UUID PRIMARY KEY, source INT, target INT, amount INT)")
         cuts = ", ".join(f"({cut})" for cut in SPLITS)
         await conn.execute(f"ALTER TABLE accounts SPLIT AT VALUES {cuts}")
-        rows = [(i, BALANCE) for i in range(ACCOUNTS)]
-        async with conn.cursor().copy("COPY accounts (id, balance) FROM STDIN") as copy:
-            for row in rows:
-                await copy.write_row(row)
+        rows = [f"{i}\t{BALANCE}\n".encode() for i in range(ACCOUNTS)]
+        await conn.copy_in("COPY accounts (id, balance) FROM STDIN", rows)
 
     async def _client(self, number: int) -> None:
         """Transfer until the time is over, on another gateway after each lost connection."""
@@ -211,13 +208,13 @@ class Demo:
                 await conn.execute("COMMIT")
                 self.tally.committed()
                 return
-            except psycopg.Error as e:
-                if e.sqlstate == "08007":
+            except Error as e:
+                if e.fields.get("C") == "08007":  # the gateway's word, not the driver's
                     self.tally.ambiguous += 1
                     self.tally.unresolved.append(name)
-                elif e.sqlstate is None and committing:
+                elif not e.fields and committing:
                     self.tally.unresolved.append(name)  # the gateway is gone: another one will know
-                if e.sqlstate not in ("40001", "57P03") or conn.closed:
+                if e.sqlstate not in ("40001", "57P03") or conn.lost:
                     raise
                 committing = False
                 self.tally.retries += 1
@@ -232,7 +229,7 @@ class Demo:
                 cursor = await conn.execute(
                     "INSERT INTO transfers (id) VALUES (%s) ON CONFLICT DO NOTHING", (name,)
                 )
-            except psycopg.Error:
+            except Error:
                 unresolved.append(name)
                 raise
             self.tally.resolved += 1
@@ -249,7 +246,7 @@ class Demo:
                     self.tally.total = await total(conn)
                 self.tally.reads += 1
                 self.tally.wrong_totals += self.tally.total != expected
-            except psycopg.Error:
+            except Error:
                 continue
             finally:
                 await asyncio.sleep(READ_EVERY_S)
@@ -269,7 +266,7 @@ class Demo:
         """The node that leads most ranges of the accounts."""
         async with await connect(self.cluster.nodes[0]) as conn:
             cursor = await conn.execute("SHOW RANGES FROM TABLE accounts")
-            names = [column.name for column in cursor.description or ()]
+            names = [column[0] for column in cursor.description or ()]
             leaders = [row[names.index("leaseholder")] for row in await cursor.fetchall()]
         most = max(sorted(set(leaders)), key=leaders.count)
         return next(node for node in self.cluster.nodes if node.info.node == most)
@@ -277,7 +274,7 @@ class Demo:
 
 async def connect(node: LocalNode) -> Connection:
     """A client of one node."""
-    return await psycopg.AsyncConnection.connect(node.url, autocommit=True, connect_timeout=5)
+    return await aio.connect(f"{node.url}?connect_timeout=5", autocommit=True)
 
 
 async def scalar(conn: Connection, query: str) -> int:

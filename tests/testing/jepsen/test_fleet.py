@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, cast
 
-import psycopg
 import pytest
 
 from txndb.checkers.history import History
+from txndb.client import Error
 from txndb.testing.jepsen.client import Answer, WireClient, WireConnection
 from txndb.testing.jepsen.fleet import Fleet, Setup, State
 from txndb.testing.jepsen.links import ProxyLinks
@@ -73,17 +73,16 @@ def test_a_graceful_stop_ends_with_status_0(fleet: Fleet) -> None:
     assert fleet.mend()
 
 
-class Speechless(WireConnection):
+class Speechless:
     """A connection whose node says nothing definite of a COMMIT."""
 
     broken = False
-    in_transaction = True
+    idle = False
 
-    def __init__(self, error: psycopg.Error) -> None:
-        super().__init__(3, cast(Any, None), False, 1.0)
+    def __init__(self, error: Error) -> None:
         self._error = error
 
-    async def _ask(self, sql: str, params: tuple[Any, ...]) -> Answer:
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> Answer:
         if sql == "COMMIT":
             raise self._error
         return Answer(sql, [])
@@ -102,16 +101,16 @@ class Gateways:
 @pytest.mark.parametrize(
     "error, counted",
     [
-        (psycopg.errors.TransactionResolutionUnknown("no quorum"), ["outcome_unknown", "info"]),
-        (psycopg.OperationalError("server closed the connection unexpectedly"), ["info"]),
-        (psycopg.errors.UniqueViolation("there is one"), ["error_23505", "fail"]),
+        (Error("no quorum", sqlstate="08007"), ["outcome_unknown", "info"]),
+        (Error("server closed the connection unexpectedly"), ["info"]),
+        (Error("there is one", sqlstate="23505"), ["error_23505", "fail"]),
     ],
 )
 def test_a_commit_without_a_definite_answer_is_in_doubt(
-    monkeypatch: pytest.MonkeyPatch, error: psycopg.Error, counted: list[str]
+    monkeypatch: pytest.MonkeyPatch, error: Error, counted: list[str]
 ) -> None:
-    async def open_it(*_: object) -> Speechless:
-        return Speechless(error)
+    async def open_it(*_: object) -> WireConnection:
+        return WireConnection(3, cast(Any, Speechless(error)), 1.0)
 
     monkeypatch.setattr(WireConnection, "open", open_it)
     history, counts = History(), list[str]()

@@ -1,8 +1,7 @@
-"""A client of real nodes: psycopg over pgwire, with the records that `txndb.workloads.recording` keeps.
+"""A client of real nodes over pgwire, with the records that `txndb.workloads.recording` keeps.
 
-Each connection draws how it speaks – statements prepared never, at once or after a few times; values as text or
-binary – so that all of the extended protocol is used. A statement that is not answered in time is given up by
-shutting the socket: the client then knows as little as after a reset.
+It speaks through psycopg where that is installed, else through txndb's driver. A statement that is not answered in time
+is given up by shutting the socket: the client then knows as little as after a reset.
 
 What an answer means (invariants):
 1. An error that ended the connection says nothing about what was under way, whatever its SQLSTATE:
@@ -17,33 +16,21 @@ What an answer means (invariants):
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
-import socket
 import time
 from collections.abc import Callable
 from random import Random
 from typing import Any, Final, Protocol
 
 import msgspec
-import psycopg
-from psycopg.pq import TransactionStatus
 
 from txndb.checkers.history import History
+from txndb.client import Error
 from txndb.errors import OutcomeUnknownError, RetryError, SqlError
+from txndb.testing.jepsen.channel import Answer, Channel, OwnChannel
 from txndb.workloads.api import ConnectionLostError
 from txndb.workloads.recording import RecordingClient
 
-CONNECT_TIMEOUT_S: Final = 4
 _UNKNOWN: Final = ("08007", "40003")
-_PREPARE_AFTER: Final = (None, 0, 2)
-
-
-class Answer(msgspec.Struct, frozen=True):
-    """What one statement gave."""
-
-    tag: str
-    rows: list[tuple[Any, ...]]
 
 
 class Doubt(msgspec.Struct, frozen=True):
@@ -64,19 +51,24 @@ class Gateways(Protocol):
         """Number, host and port of every node that is meant to serve."""
 
 
+async def _open_channel(host: str, port: int, database: str, rng: Random) -> Channel:
+    try:
+        from txndb.testing.jepsen.libpq import LibpqChannel
+    except ImportError:
+        return await OwnChannel.open(host, port, database, rng)
+    return await LibpqChannel.open(host, port, database, rng)
+
+
 class WireConnection:
     """One connection to one node."""
 
-    def __init__(
-        self, node: int, connection: psycopg.AsyncConnection[Any], binary: bool, timeout_s: float
-    ) -> None:
+    def __init__(self, node: int, channel: Channel, timeout_s: float) -> None:
         self.node = node
         self.undecided = False
         """Whether what was sent last decides, and has no definite answer."""
         self.heard_s = time.monotonic()
         """When the node last answered: the process at the other end lived then. One that came up later is another."""
-        self._connection = connection
-        self._binary = binary
+        self._channel = channel
         self._timeout_s = timeout_s
         self._timed_out = False
 
@@ -87,28 +79,20 @@ class WireConnection:
         """Log in; `ConnectionLostError` when the node does not let us."""
         node, host, port = gateway
         try:
-            connection = await psycopg.AsyncConnection.connect(
-                host=host,
-                port=port,
-                user="root",
-                dbname=database,
-                autocommit=True,
-                connect_timeout=CONNECT_TIMEOUT_S,
-                prepare_threshold=rng.choice(_PREPARE_AFTER),
-            )
-        except psycopg.Error as error:
-            raise ConnectionLostError(f"node {node} does not serve: {_line(error)}") from error
-        return cls(node, connection, rng.random() < 0.5, timeout_s)
+            channel = await _open_channel(host, port, database, rng)
+        except Error as error:
+            raise ConnectionLostError(f"node {node} does not serve: {error}") from error
+        return cls(node, channel, timeout_s)
 
     @property
     def broken(self) -> bool:
         """Whether it is of no more use."""
-        return self._connection.closed
+        return self._channel.broken
 
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction block is open, failed or not."""
-        return not self.broken and self._connection.info.transaction_status != TransactionStatus.IDLE
+        return not self.broken and not self._channel.idle
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> Answer:
         """Run one statement; raises the node's error as a `TxndbError`, or `ConnectionLostError`."""
@@ -117,8 +101,8 @@ class WireConnection:
         self.undecided = sql == "COMMIT" or not (self.in_transaction or sql.startswith("BEGIN"))
         timer = asyncio.get_running_loop().call_later(self._timeout_s, self._give_up)
         try:
-            answer = await self._ask(sql, params)
-        except psycopg.Error as error:
+            answer = await self._channel.ask(sql, params)
+        except Error as error:
             meaning = self._meaning(error)
             if not isinstance(meaning, ConnectionLostError | OutcomeUnknownError):
                 self._heard()
@@ -130,13 +114,7 @@ class WireConnection:
 
     def close(self) -> None:
         """Hang up; the node notices and rolls back."""
-        self._connection.pgconn.finish()
-
-    async def _ask(self, sql: str, params: tuple[Any, ...]) -> Answer:
-        cursor: psycopg.AsyncRawCursor[Any] = psycopg.AsyncRawCursor(self._connection)
-        await cursor.execute(sql.encode(), params or None, binary=self._binary)
-        rows = await cursor.fetchall() if cursor.description is not None else []
-        return Answer(cursor.statusmessage or "", rows)
+        self._channel.close()
 
     def _heard(self) -> None:
         self.undecided = False
@@ -144,22 +122,19 @@ class WireConnection:
 
     def _give_up(self) -> None:
         self._timed_out = True
-        with contextlib.suppress(OSError):  # it has just ended by itself
-            descriptor = os.dup(self._connection.fileno())
-            with socket.socket(fileno=descriptor) as double:
-                double.shutdown(socket.SHUT_RDWR)
+        self._channel.cut()
 
-    def _meaning(self, error: psycopg.Error) -> Exception:
-        state = error.sqlstate or ""
+    def _meaning(self, error: Error) -> Exception:
+        state = error.sqlstate
         if self._timed_out:
             return ConnectionLostError(f"no answer from node {self.node} within {self._timeout_s:g} s")
         if state in _UNKNOWN:
-            return OutcomeUnknownError(_line(error))
+            return OutcomeUnknownError(error.message)
         if self.broken or not state:
-            return ConnectionLostError(f"node {self.node}: {state} {_line(error)}")
+            return ConnectionLostError(f"node {self.node}: {state} {error}")
         if state == RetryError.sqlstate:
-            return RetryError(_line(error))
-        return SqlError(state, _line(error), detail=error.diag.message_detail or "")
+            return RetryError(error.message)
+        return SqlError(state, error.message, detail=error.detail)
 
 
 class WireClient(RecordingClient):
@@ -204,7 +179,3 @@ class WireClient(RecordingClient):
             from_s, to_s = gateway.heard_s - self._began_s, time.monotonic() - self._began_s
             self.doubts.append(Doubt(invoked.index, gateway.node, from_s, to_s, error or ""))
         super()._finish(kind, f, value, key, error)
-
-
-def _line(error: psycopg.Error) -> str:
-    return error.diag.message_primary or " ".join(str(error).split())[:200]

@@ -1,0 +1,93 @@
+"""What a client needs of a driver, and that over txndb's own. It neither reconnects nor interprets a loss."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from txndb.aio.waiting import Suspending
+from txndb.client import Error
+from txndb.client.dial import TcpDialer
+from txndb.client.loading import loader
+from txndb.client.prepared import PreparedStatements
+from txndb.client.target import Target
+from txndb.client.values import BYTEA_OID, adapt
+from txndb.client.wire import Wire
+from txndb.pgwire import frontend
+
+CONNECT_TIMEOUT_S: Final = 4
+_RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
+
+
+class Answer(msgspec.Struct, frozen=True):
+    """What one statement gave."""
+
+    tag: str
+    rows: list[tuple[Any, ...]]
+
+
+class Channel(Protocol):
+    """One connection. A failure is an `Error` of txndb's driver."""
+
+    @property
+    def broken(self) -> bool: ...
+    @property
+    def idle(self) -> bool: ...
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> Answer: ...
+    def close(self) -> None: ...
+    def cut(self) -> None:
+        """End the connection under an `ask` that waits."""
+
+
+class OwnChannel:
+    """Values travel as text; statements are prepared never, or at their second use."""
+
+    def __init__(self, wire: Wire, prepares: bool) -> None:
+        self._wire = wire
+        self._prepares = prepares
+        self._statements = PreparedStatements()
+
+    @classmethod
+    async def open(cls, host: str, port: int, database: str, rng: Random) -> Channel:
+        """Log in."""
+        target = Target(((host, port),), database=database, connect_timeout_s=CONNECT_TIMEOUT_S)
+        return cls(await TcpDialer(target).open({}, Suspending()), rng.random() < 0.5)
+
+    @property
+    def broken(self) -> bool:
+        return self._wire.closed
+
+    @property
+    def idle(self) -> bool:
+        return self._wire.status == "I"
+
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> Answer:
+        try:
+            answer, *_ = await self._wire.roundtrip(
+                self._bound(sql, params) if params else frontend.query(sql)
+            )
+        except Error:
+            self._statements.forget_all()  # it may have been a Parse that failed, or a plan that is outdated
+            raise
+        loads = [loader(column.type_oid) for column in answer.columns or ()]
+        rows = [
+            tuple(None if raw is None else load(raw) for load, raw in zip(loads, row, strict=True))
+            for row in answer.rows
+        ]
+        return Answer(answer.tag, rows)
+
+    def _bound(self, sql: str, params: tuple[Any, ...]) -> bytes:
+        oids, values = zip(*map(adapt, params), strict=True)
+        name, parse = (
+            self._statements.use((sql, oids)) if self._prepares else ("", frontend.parse("", sql, oids))
+        )
+        return (
+            parse + frontend.bind("", name, list(values), tuple(int(oid == BYTEA_OID) for oid in oids)) + _RUN
+        )
+
+    def close(self) -> None:
+        self._wire.close()
+
+    cut = close

@@ -1,0 +1,97 @@
+"""What the benchmark needs of a connection, and the one of txndb's own driver. `libpq` has the other."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import shlex
+from typing import Final, Protocol
+from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
+
+from txndb.client import InterfaceError
+from txndb.client.dial import TcpDialer
+from txndb.client.target import parse_target
+from txndb.client.waiting import BLOCKING, finish
+from txndb.client.wire import chunks_of
+from txndb.pgwire import frontend
+
+_RUN: Final = frontend.execute("") + frontend.SYNC
+_ENVIRONMENT: Final = {
+    "host": "PGHOST",
+    "port": "PGPORT",
+    "dbname": "PGDATABASE",
+    "user": "PGUSER",
+    "password": "PGPASSWORD",
+    "sslmode": "PGSSLMODE",
+    "options": "PGOPTIONS",
+}
+
+
+class Line(Protocol):
+    """Runs statements and only counts their rows. A failure is an `Error` of txndb's driver."""
+
+    version: str
+
+    @property
+    def broken(self) -> bool: ...
+    @property
+    def idle(self) -> bool: ...
+    def prepare(self, name: bytes, sql: bytes) -> None: ...
+    def run(self, name: bytes, values: list[bytes | None]) -> int: ...
+    def execute(self, sql: bytes) -> None: ...
+    def copy(self, sql: str, data: bytes) -> None: ...
+    def close(self) -> None: ...
+
+
+def _as_libpq_reads(url: str) -> str:
+    """A URL with libpq's defaults filled in, also for `host=… port=…`."""
+    given = {"user": getpass.getuser()} if "@" not in url else {}
+    given |= {name: os.environ[variable] for name, variable in _ENVIRONMENT.items() if variable in os.environ}
+    parts = urlsplit(url if "://" in url else "postgresql://")
+    address = parts.netloc.rpartition("@")[2]
+    if address:
+        given.pop("host", None)
+    if ":" in address:
+        given.pop("port", None)
+    written = {"user": parts.username, "password": parts.password, "dbname": parts.path[1:]}
+    given |= {name: unquote(value) for name, value in written.items() if value}
+    given.update(
+        parse_qsl(parts.query) if "://" in url else (word.partition("=")[::2] for word in shlex.split(url))
+    )
+    given.setdefault("dbname", given.get("user", ""))
+    return f"{parts.scheme}://{address}/?{urlencode(given)}"
+
+
+class OwnLine:
+    """A `Line` that needs nothing installed."""
+
+    def __init__(self, url: str) -> None:
+        try:
+            target = parse_target(_as_libpq_reads(url))
+        except (InterfaceError, ValueError) as error:
+            raise InterfaceError(f"{error} (all of libpq, with TLS: pip install 'txndb[psycopg]')") from None
+        self._wire = finish(TcpDialer(target).open(dict(target.settings), BLOCKING))
+        self.version = self._wire.parameters.get("server_version", "")
+
+    @property
+    def broken(self) -> bool:
+        return self._wire.closed
+
+    @property
+    def idle(self) -> bool:
+        return self._wire.status == "I"
+
+    def prepare(self, name: bytes, sql: bytes) -> None:
+        finish(self._wire.roundtrip(frontend.parse(name.decode(), sql.decode(), ()) + frontend.SYNC))
+
+    def run(self, name: bytes, values: list[bytes | None]) -> int:
+        return len(finish(self._wire.roundtrip(frontend.bind("", name.decode(), values, ()) + _RUN))[0].rows)
+
+    def execute(self, sql: bytes) -> None:
+        finish(self._wire.roundtrip(frontend.query(sql.decode())))
+
+    def copy(self, sql: str, data: bytes) -> None:
+        finish(self._wire.copy_in(frontend.query(sql), chunks_of([data])))
+
+    def close(self) -> None:
+        self._wire.close()
