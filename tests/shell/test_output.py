@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from txndb.client import DatabaseError
 from txndb.shell.output import format_error
-from txndb.shell.statements import copies_in, copies_out, cut, ending_command, is_blank
+from txndb.shell.statements import copies_in, copies_out, cut, is_blank, split_command
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,8 @@ from txndb.shell.statements import copies_in, copies_out, cut, ending_command, i
         ('select "a;b";', ['select "a;b"'], ""),
         ("select $$;$$, $q$ $$;$$ $q$;", ["select $$;$$, $q$ $$;$$ $q$"], ""),
         ("select 1 -- not; here\n;", ["select 1 -- not; here"], ""),
-        ("/* a; /* b; */ c; */ select 1;", ["/* a; /* b; */ c; */ select 1"], ""),
+        ("/* a; /* b; */ c; */ select 1;", ["select 1"], ""),
+        ("f begin atomic case end; end; x", ["f begin atomic case end; end"], " x"),
         ("/* open; ", [], "/* open; "),
         ("select 'open; ", [], "select 'open; "),
         ("select $1; ;;", ["select $1"], ""),
@@ -65,8 +66,6 @@ def test_the_caret_stands_under_the_position(sql: str, position: int, lines: lis
 
 def test_a_command_on_the_last_line_is_taken_from_an_unfinished_statement() -> None:
     """Who forgot a semicolon must still get out with \\q."""
-    assert ending_command("\\q") == ("", "\\q")
-    assert ending_command("select 1\n  \\d t ") == ("select 1", "\\d t")
-    assert ending_command("select 'a\n\\q") == ("", "")
-    assert ending_command("/* a\n\\q") == ("", "")
-    assert ending_command("select 1;") == ("", "")
+    assert split_command("select 1\n  \\d t ") == ("select 1\n  \n", "\\d t")
+    for text in ("select 'a\n\\q", "/* a\n\\q", "select e'\\'\\q", "select 1;"):
+        assert split_command(text) == (text, "")

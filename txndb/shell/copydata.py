@@ -25,6 +25,11 @@ _MARKS: Final = (
 _ENCODING: Final = re.compile(r"\bencoding\s+'?([\w-]+)", re.IGNORECASE)
 
 
+def marked_as(first: bytes) -> str:
+    """The encoding that the first bytes of a file name, if any."""
+    return next((name for mark, name, _ in _MARKS if first.startswith(mark)), "")
+
+
 def file_data(sql: str, file: IO[bytes]) -> Iterator[bytes]:
     """What to send for a statement; `DataError` where the file is not what it or the statement says."""
     first = file.read(_PIECE_BYTES)

@@ -1,33 +1,49 @@
-"""What \\d, \\dt and \\l ask: queries on pg_catalog that txndb and PostgreSQL both answer."""
+"""What \\d and its kin show: queries on pg_catalog that txndb and PostgreSQL both answer."""
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
-from txndb.client import Connection, Error
+import msgspec
 
-TABLES: Final = """\
-SELECT n.nspname AS "Schema", c.relname AS "Name",
-  CASE c.relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'S' THEN 'sequence' ELSE 'other' END AS "Type",
-  pg_catalog.pg_get_userbyid(c.relowner) AS "Owner"
-FROM pg_catalog.pg_class c LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relkind IN ({kinds}) AND n.nspname <> 'pg_catalog' AND n.nspname <> 'information_schema'
-  AND n.nspname !~ '^pg_toast'
-ORDER BY 1, 2"""
+from txndb.client import Connection
+from txndb.shell.arguments import Misuse, substitute, unquoted
+from txndb.shell.output import format_result
+from txndb.shell.runner import Runner
 
 DATABASES: Final = """\
 SELECT d.datname AS "Name", pg_catalog.pg_get_userbyid(d.datdba) AS "Owner"
-FROM pg_catalog.pg_database d ORDER BY 1"""
+FROM pg_catalog.pg_database d WHERE d.datname ~ %s ORDER BY 1"""
 
-_FIND: Final = """\
-SELECT c.oid, n.nspname, c.relname
-FROM pg_catalog.pg_class c LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relname = %s AND c.relkind IN ('r', 'v', 'S', 'i', 'p') ORDER BY n.nspname = 'public' DESC, 2"""
+SCHEMAS: Final = """\
+SELECT nspname AS "Name", pg_catalog.pg_get_userbyid(nspowner) AS "Owner" FROM pg_catalog.pg_namespace
+WHERE nspname ~ %s AND nspname !~ '^pg_' AND nspname <> 'information_schema' ORDER BY 1"""
+
+ROLES: Final = """\
+SELECT rolname AS "Role name", concat_ws(', ', CASE WHEN rolsuper THEN 'Superuser' END,
+  CASE WHEN rolcreaterole THEN 'Create role' END, CASE WHEN rolcreatedb THEN 'Create DB' END,
+  CASE WHEN NOT rolcanlogin THEN 'Cannot login' END) AS "Attributes"
+FROM pg_catalog.pg_roles WHERE rolname ~ %s AND rolname !~ '^pg_' ORDER BY 1"""
+
+_RELATIONS: Final = """\
+SELECT n.nspname AS "Schema", c.relname AS "Name",
+  CASE c.relkind WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'S' THEN 'sequence'
+    WHEN 'i' THEN 'index' WHEN 'I' THEN 'index' ELSE 'table' END AS "Type",
+  pg_catalog.pg_get_userbyid(c.relowner) AS "Owner"{more}
+FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+  LEFT JOIN pg_catalog.pg_index x ON x.indexrelid = c.oid
+WHERE strpos(%s, c.relkind::text) > 0 AND n.nspname ~ %s AND c.relname ~ %s
+  AND (%s OR n.nspname !~ '^(pg_catalog$|information_schema$|pg_toast)')
+ORDER BY 1, 2"""
+_INDEXED: Final = ', x.indrelid::regclass::text AS "Table"'
+_COMMENT: Final = ", COALESCE(pg_catalog.obj_description(c.oid, 'pg_class'), '') AS \"Description\""
+_COLUMN_COMMENT: Final = ", COALESCE(pg_catalog.col_description(a.attrelid, a.attnum), '') AS \"Description\""
 
 _COLUMNS: Final = """\
 SELECT a.attname AS "Column", pg_catalog.format_type(a.atttypid, a.atttypmod) AS "Type",
   CASE WHEN a.attnotnull THEN 'not null' ELSE '' END AS "Nullable",
-  COALESCE(pg_catalog.pg_get_expr(d.adbin, d.adrelid), '') AS "Default"
+  COALESCE(pg_catalog.pg_get_expr(d.adbin, d.adrelid), '') AS "Default"{more}
 FROM pg_catalog.pg_attribute a
   LEFT JOIN pg_catalog.pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
 WHERE a.attrelid = {oid} AND a.attnum > 0 AND NOT a.attisdropped
@@ -38,41 +54,68 @@ SELECT i.relname, x.indisprimary, x.indisunique, pg_catalog.pg_get_indexdef(x.in
 FROM pg_catalog.pg_index x JOIN pg_catalog.pg_class i ON i.oid = x.indexrelid
 WHERE x.indrelid = {oid} ORDER BY x.indisprimary DESC, 1"""
 
-_CHECKS: Final = """\
-SELECT r.conname, pg_catalog.pg_get_constraintdef(r.oid, true)
-FROM pg_catalog.pg_constraint r WHERE r.conrelid = {oid} AND r.contype = 'c' ORDER BY 1"""
+_CONSTRAINTS: Final = """\
+SELECT '"' || conname || '" ' || pg_catalog.pg_get_constraintdef(oid, true)
+FROM pg_catalog.pg_constraint WHERE conrelid = {oid} AND contype = """
 
-_NAMES: Final = """\
-SELECT c.relname, a.attname
-FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-  JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid
-WHERE c.relkind = 'r' AND n.nspname = 'public' AND a.attnum > 0 AND NOT a.attisdropped
-ORDER BY 1, a.attnum"""
-
-
-def find_table(conn: Connection, name: str) -> tuple[int, str] | None:
-    """The OID and the title of a table, or None. `name` may be quoted or qualified."""
-    schema, _, bare = name.rpartition(".")
-    rows = conn.execute(_FIND, (_fold(bare),)).fetchall()
-    for oid, found_schema, found in rows:
-        if not schema or found_schema == _fold(schema):
-            return int(oid), f'Table "{found_schema}.{found}"'
-    return None
+_SECTIONS: Final = {
+    "Check constraints:": _CONSTRAINTS + "'c'",
+    "Foreign-key constraints:": _CONSTRAINTS + "'f'",
+    "Referenced by:": """SELECT 'TABLE ' || conrelid::regclass::text || ' ' || pg_catalog.pg_get_constraintdef(oid)
+        FROM pg_catalog.pg_constraint WHERE confrelid = {oid}""",
+    "Triggers:": """SELECT pg_catalog.pg_get_triggerdef(oid)
+        FROM pg_catalog.pg_trigger WHERE tgrelid = {oid} AND NOT tgisinternal""",
+}
+_VERBOSE_SECTIONS: Final = {
+    "View definition:": """SELECT pg_catalog.pg_get_viewdef(oid)
+        FROM pg_catalog.pg_class WHERE oid = {oid} AND relkind IN ('v', 'm')""",
+    "Description:": "SELECT pg_catalog.obj_description({oid}, 'pg_class')",
+}
 
 
-def _fold(name: str) -> str:
-    if len(name) >= 2 and name[0] == name[-1] == '"':
-        return name[1:-1].replace('""', '"')
-    return name.lower()
+def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
+    """Regular expressions for the schema and the name in a pattern: * and ? are wild, quotes keep the case."""
+    parts = [".*", ""]
+    for piece in re.findall(r'"(?:[^"]|"")*"|.', substitute(pattern, runner.variables) or "*"):
+        if piece == ".":
+            parts.append("")
+        else:
+            plain = unquoted(piece) if piece[0] == '"' else piece.lower()
+            parts[-1] += {"*": ".*", "?": "."}.get(piece) or re.escape(plain)
+    return f"^{parts[-2]}$", f"^{parts[-1]}$"
 
 
-def columns_query(oid: int) -> str:
-    """The columns of a table."""
-    return _COLUMNS.format(oid=oid)
+def listing(query: str, runner: Runner, pattern: str) -> None:
+    """Show objects that lie in no schema."""
+    runner.display.show(runner.conn.execute(query, _expressions(runner, pattern)[1:]))
 
 
-def footer(conn: Connection, oid: int) -> str:
-    """The indexes and check constraints of a table, as psql lists them."""
+def relations(runner: Runner, pattern: str, kinds: str, *, verbose: bool) -> None:
+    """List the relations whose `relkind` is among `kinds`."""
+    query = _RELATIONS.format(more=(_INDEXED if "i" in kinds else "") + (_COMMENT if verbose else ""))
+    runner.display.show(runner.conn.execute(query, (kinds, *_expressions(runner, pattern), bool(pattern))))
+
+
+def details(runner: Runner, pattern: str, *, verbose: bool = False) -> None:
+    """Show each relation that fits; those on the search path hide others of their name."""
+    if not pattern:
+        relations(runner, "", "rpvmS", verbose=verbose)
+        return
+    conn, display = runner.conn, runner.display
+    query = _RELATIONS.format(more=", c.oid, pg_catalog.pg_table_is_visible(c.oid)")
+    found = conn.execute(query, ("rpvmSiI", *_expressions(runner, pattern), True)).fetchall()
+    if not found:
+        raise Misuse(f'Did not find any table named "{pattern}".')
+    look = msgspec.structs.replace(display.look, footer=False, title="")
+    visible = [row for row in found if row[-1] or "." in pattern]
+    for schema, name, kind, _, oid, _ in visible or found:
+        columns = conn.execute(_COLUMNS.format(oid=oid, more=_COLUMN_COMMENT if verbose else ""))
+        display.write(f'{kind.capitalize()} "{schema}.{name}"\n' + format_result(columns, look.style, look))
+        if look.for_people:
+            display.write(_footer(conn, oid, _SECTIONS | _VERBOSE_SECTIONS if verbose else _SECTIONS))
+
+
+def _footer(conn: Connection, oid: int, sections: dict[str, str]) -> str:
     lines = []
     indexes = conn.execute(_INDEXES.format(oid=oid)).fetchall()
     if indexes:
@@ -81,20 +124,7 @@ def footer(conn: Connection, oid: int) -> str:
         kind = "PRIMARY KEY, " if primary else "UNIQUE, " if unique else ""
         method = str(definition).partition(" USING ")[2] or str(definition)
         lines.append(f'    "{name}" {kind}{method}')
-    checks = conn.execute(_CHECKS.format(oid=oid)).fetchall()
-    if checks:
-        lines.append("Check constraints:")
-    lines += [f'    "{name}" {definition}' for name, definition in checks]
+    for heading, query in sections.items():
+        if texts := sorted(f"    {text}" for (text,) in conn.execute(query.format(oid=oid)) if text):
+            lines += [heading, *texts]
     return "".join(f"{line}\n" for line in lines)
-
-
-def names(conn: Connection) -> dict[str, list[str]]:
-    """The tables of schema public and their columns, for completion; none when the server cannot say now."""
-    try:
-        rows = conn.execute(_NAMES).fetchall()
-    except Error:
-        return {}
-    tables: dict[str, list[str]] = {}
-    for table, column in rows:
-        tables.setdefault(str(table), []).append(str(column))
-    return tables

@@ -12,8 +12,11 @@ from typing import Final
 import click
 
 from txndb.client import Connection, Error, connect
+from txndb.shell.commands import dispatch
+from txndb.shell.display import Display
 from txndb.shell.output import FORMATS
-from txndb.shell.runner import Failed, Quit, Runner
+from txndb.shell.runner import Failed, Quit, Runner, explain
+from txndb.shell.script import Script, decoded
 
 DEFAULT_TARGET: Final = "txndb://127.0.0.1:7432/defaultdb"
 _HOST_PORT: Final = re.compile(r"(?:[\w.-]+|\[[0-9a-fA-F:]+\]):\d+(?:/\w+)?$")
@@ -48,9 +51,7 @@ def main(
     def warn(text: str) -> None:
         click.echo(text, nl=False, err=not interactive)
 
-    if isinstance(sys.stdin, io.TextIOWrapper):
-        sys.stdin.reconfigure(encoding="utf-8-sig", errors="strict", newline="\n")
-    runner = Runner(conn, style, write, warn, interactive=interactive)
+    runner = Runner(conn, Display(style, write), warn, dispatch)
     try:
         if interactive:
             from txndb.shell.prompt import interact
@@ -64,21 +65,24 @@ def main(
         return 0
     except Failed:
         return 1
-    except UnicodeDecodeError:
-        warn("txndb sql: the input is not UTF-8 text\n")
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        warn(f"txndb sql: {explain(error)}\n")
         return 1
     finally:
-        conn.close()
+        runner.display.redirect("")
+        runner.conn.close()
     return 0
 
 
 def _run_batch(runner: Runner, execute: Sequence[str], file: str | None) -> None:
     for text in execute:
-        runner.run_lines([text], sys.stdin.buffer)
+        runner.run_script(Script(io.StringIO(text)), sys.stdin.buffer)
     if file == "-" or (file is None and not execute):
-        runner.run_lines(sys.stdin)
+        runner.run_script(Script(decoded(sys.stdin.buffer, "<stdin>"), "<stdin>" if file else ""))
     elif file is not None:
-        runner.command(f"\\i {file}")
+        runner.run_file(os.path.expanduser(file))
 
 
 @click.command("sql")

@@ -6,9 +6,10 @@ import csv
 import io
 import math
 from collections.abc import Callable, Sequence
-from datetime import timedelta
+from datetime import date, time
 from decimal import Decimal
 from typing import Final
+from uuid import UUID
 
 import msgspec
 from prompt_toolkit.utils import get_cwidth
@@ -16,7 +17,8 @@ from prompt_toolkit.utils import get_cwidth
 from txndb.client import NUMBER, Cursor, DataError, Error
 
 NULL: Final = "NULL"
-FORMATS: Final = ("table", "csv", "json", "vertical")
+FORMATS: Final = ("table", "csv", "json", "vertical", "unaligned")
+_BOOL_OID: Final = 16
 _PANEL_WIDTH_MAX: Final = 60
 
 _encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
@@ -24,7 +26,29 @@ _encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 TextRow = tuple[str | None, ...]
 
 
-def format_result(cursor: Cursor, style: str) -> str:
+class Look(msgspec.Struct):
+    """The options of \\pset."""
+
+    format: str = "table"
+    expanded: bool = False
+    null: str = NULL
+    fieldsep: str = "|"
+    tuples_only: bool = False
+    footer: bool = True
+    title: str = ""
+
+    @property
+    def style(self) -> str:
+        """The one of `FORMATS` that is in effect."""
+        return "vertical" if self.expanded else self.format
+
+    @property
+    def for_people(self) -> bool:
+        """Whether headings and remarks may stand among the results."""
+        return self.style in ("table", "vertical") and not self.tuples_only
+
+
+def format_result(cursor: Cursor, style: str, look: Look | None = None) -> str:
     """The rows of the cursor's current result, with a final newline."""
     description = cursor.description
     assert description is not None
@@ -32,17 +56,26 @@ def format_result(cursor: Cursor, style: str) -> str:
     if style == "json":
         return _json(cursor, names)
     rows = cursor.fetch_text()
+    look = look or Look()
+    head: list[TextRow] = [] if look.tuples_only else [tuple(names)]
     if style == "csv":
-        return _csv(names, rows)
+        return _csv(head + rows)
+    texts = [[look.null if value is None else value for value in row] for row in rows]
     if style == "vertical":
-        return _vertical(names, rows)
-    return _table(names, [column[1] == NUMBER for column in description], rows)
+        body = _vertical(names, texts)
+    elif style == "unaligned":
+        body = "".join(look.fieldsep.join(row) + "\n" for row in ([names, *texts] if head else texts))
+    else:
+        right = [column[1] == NUMBER and column[1] != _BOOL_OID for column in description]
+        body = "".join(f"{line}\n" for line in _table(names, right, texts)[0 if head else 2 :])
+    if look.tuples_only:
+        return body
+    return (look.title and f"{look.title}\n") + body + (_row_count(len(rows)) if look.footer else "")
 
 
-def _csv(names: list[str], rows: list[TextRow]) -> str:
+def _csv(rows: list[TextRow]) -> str:
     out = io.StringIO()
     writer = csv.writer(out, lineterminator="\n")
-    writer.writerow(names)
     writer.writerows(rows)
     return out.getvalue()
 
@@ -74,24 +107,24 @@ def _is_text_only(value: object) -> bool:
         return any(map(_is_text_only, value))
     if isinstance(value, float | Decimal):
         return not math.isfinite(value)
-    return isinstance(value, bytes | timedelta)
+    return not isinstance(value, str | int | dict | date | time | UUID | None)
 
 
-def _vertical(names: list[str], rows: list[TextRow]) -> str:
+def _vertical(names: list[str], rows: list[list[str]]) -> str:
     width = max((get_cwidth(name) for name in names), default=0)
     out = []
     for number, row in enumerate(rows, 1):
         head = f"-[ RECORD {number} ]"
         out.append(head + "-" * max(0, min(_PANEL_WIDTH_MAX, width + 20) - len(head)) + "\n")
         for name, value in zip(names, row, strict=True):
-            lines = (NULL if value is None else value).split("\n")
+            lines = value.split("\n")
             out.append(f"{_pad(name, width)} | {lines[0]}\n")
             out += [f"{' ' * width} | {line}\n" for line in lines[1:]]
-    return "".join(out) + _row_count(len(rows))
+    return "".join(out)
 
 
-def _table(names: list[str], right: list[bool], rows: list[TextRow]) -> str:
-    cells = [[(NULL if value is None else value).split("\n") for value in row] for row in rows]
+def _table(names: list[str], right: list[bool], rows: list[list[str]]) -> list[str]:
+    cells = [[value.split("\n") for value in row] for row in rows]
     widths = [get_cwidth(name) for name in names]
     for row in cells:
         for index, lines in enumerate(row):
@@ -107,7 +140,7 @@ def _table(names: list[str], right: list[bool], rows: list[TextRow]) -> str:
             out.append(" | ".join(padded).rstrip())
     lines = [f" {line}" if line else "" for line in out]
     lines.insert(1, "-" + "-+-".join("-" * width for width in widths) + "-")
-    return "\n".join(lines) + "\n" + _row_count(len(rows))
+    return lines
 
 
 def _row_count(count: int) -> str:
@@ -149,6 +182,6 @@ def _caret(sql: str, position: int) -> list[str]:
     line_number = before.count("\n") + 1
     start = before.rfind("\n") + 1
     end = sql.find("\n", start)
-    line = sql[start : end if end >= 0 else len(sql)].replace("\t", " ")
+    line = sql[start : end if end >= 0 else len(sql)].replace("\t", " ").rstrip("\r")
     head = f"LINE {line_number}: "
     return [head + line, " " * (len(head) + get_cwidth(line[: position - 1 - start])) + "^"]

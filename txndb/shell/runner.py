@@ -1,38 +1,36 @@
-"""Running statements and backslash commands and showing what they give. No terminal: lines come from outside.
+"""Running scripts and statements and showing what they give. No terminal: lines come from outside.
 
 Invariants:
 1. Each statement is sent on its own, so that an error's position belongs to the text shown with it.
 2. An interrupted statement is cancelled at the server (by the driver) and the conversation goes on.
+3. The data of a COPY in a script is never run as statements, also when the COPY has failed.
 """
 
 from __future__ import annotations
 
-import os
 import time
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Final
 
 from txndb.client import Connection, Cursor, DataError, Error
-from txndb.shell import describe
+from txndb.shell.arguments import Misuse, substitute, switch
 from txndb.shell.copydata import file_data
-from txndb.shell.output import format_error, format_result
-from txndb.shell.statements import copies_in, copies_out, cut, is_blank
-
-HELP: Final = """\
-  \\d [TABLE]         tables, views and sequences, or one table's columns, indexes and constraints
-  \\dt                tables
-  \\l                 databases
-  \\x [on|off]        one column a line
-  \\timing [on|off]   how long each statement took
-  \\i FILE            run a file
-  \\conninfo          where this is connected
-  \\?                 this help
-  \\q                 leave (so does Ctrl-D)
-A statement ends with a semicolon. Ctrl-C cancels what runs, or clears the line.
-"""
+from txndb.shell.display import Display
+from txndb.shell.output import format_error
+from txndb.shell.script import NotText, Script, copy_lines, decoded
+from txndb.shell.statements import (
+    bare_command,
+    code_start,
+    copies_in,
+    copies_out,
+    is_blank,
+    spans,
+    split_command,
+)
 
 _INCLUDES_MAX: Final = 16
-_DDL: Final = ("CREATE", "DROP", "ALTER")
+_CHANGES_NAMES: Final = ("CREATE", "DROP", "ALTER", "SET", "RESET")
 
 
 class Quit(Exception):
@@ -44,227 +42,176 @@ class Failed(Exception):
 
 
 class Runner:
-    """One session of the shell. `write` shows results, `warn` everything else."""
+    """One session of the shell. `warn` shows all but results, `dispatch` runs a backslash command."""
 
     def __init__(
         self,
         conn: Connection,
-        style: str,
-        write: Callable[[str], object],
+        display: Display,
         warn: Callable[[str], object],
-        *,
-        interactive: bool = False,
+        dispatch: Callable[[Runner, str], None],
     ) -> None:
         self.conn = conn
-        self.style = style
-        self.write = write
+        self.display = display
         self.warn = warn
-        self.interactive = interactive
+        self.typed_data: Callable[[], Iterator[str]] | None = None
+        """At a terminal: asks for the data of a COPY."""
         self.timing = False
         self.names_stale = True
+        self.variables: dict[str, str] = {}
+        self.restriction = ""
+        """The key of the \\restrict that is in force."""
+        self.buffer = ""
+        """The statement that is not finished yet."""
+        self.last = ""
+        self.script = Script(())
+        self._dispatch = dispatch
+        self._data_file: IO[bytes] | None = None
+        self._line = 0
+        """Where in the script that which runs begins."""
         self._depth = 0
-        self._base_style = style if style != "vertical" else "table"
+
+    @property
+    def interactive(self) -> bool:
+        """What runs was typed at a terminal."""
+        return self.typed_data is not None and not self._depth
+
+    # scripts
+
+    def run_file(self, path: str) -> None:
+        """Run a script that is in a file."""
+        if self._depth >= _INCLUDES_MAX:
+            raise Misuse("files include each other too deeply")
+        with open(path, "rb") as file:
+            self.run_script(Script(decoded(file, path), path))
+
+    def run_script(self, script: Script, data_file: IO[bytes] | None = None) -> None:
+        """Run it to its end. The data of a COPY are the lines after it, or what is in the file."""
+        outer = self.script, self._data_file, self.buffer, self._line
+        self.script, self._data_file, self.buffer = script, data_file, ""
+        self._depth += 1
+        try:
+            for line in script:
+                self.feed(line if line.endswith("\n") else line + "\n")
+            if not is_blank(self.buffer):
+                self._run_part(self.buffer, code_start(self.buffer), len(self.buffer), script.line)
+        except NotText as error:
+            self.warn(f"{error}\n")
+            raise Failed from None
+        finally:
+            self._depth -= 1
+            self.script, self._data_file, self.buffer, self._line = outer
+
+    def feed(self, line: str) -> None:
+        """Take one more line, and run what it finishes."""
+        number, text, command = self.script.line, self.buffer + line, ""
+        if bare_command(line) and is_blank(self.buffer):
+            text, command = "", bare_command(line)
+        elif "\\" in line:
+            text, command = split_command(text)
+        found, rest = spans(text) if ";" in line else ([], 0)
+        self.buffer = "" if is_blank(text[rest:]) else text[rest:]
+        for start, end in found:
+            self._run_part(text, start, end, number)
+        if command:
+            self._line = number
+            self._dispatch(self, command)
+
+    def _run_part(self, text: str, start: int, end: int, last_line: int) -> None:
+        self._line = last_line - text.count("\n", start, len(text) - 1)
+        self.last = substitute(text[start:end].rstrip(), self.variables)
+        self.run_inline(self.last)
+
+    def run_inline(self, sql: str) -> bool:
+        """`run`, with the data of a COPY from where the statement came."""
+        if not copies_in(sql):
+            return self.run(sql)
+        if self.typed_data is not None and self.interactive:
+            return self.run(sql, copy_lines(self.typed_data()))
+        if self._data_file is not None:
+            return self.run(sql, file_data(sql, self._data_file))
+        data = copy_lines(self.script)
+        done = self.run(sql, data)
+        deque(data, maxlen=0)  # invariant 3
+        return done
+
+    def fail(self, message: str, lines_down: int = 0) -> None:
+        """Say what went wrong, and where. It ends a script, unless ON_ERROR_STOP is off."""
+        self.warn(self.script.place(self._line + lines_down) + message.rstrip("\n") + "\n")
+        lost = self.conn.lost
+        if lost:
+            self.conn.rollback()
+            self.warn("The connection was lost, and the open transaction with it.\n")
+        if not self.interactive and (lost or switch(self.variables.get("ON_ERROR_STOP", "on"), False)):
+            raise Failed
 
     # statements
 
-    def run_lines(self, lines: Iterable[str], file: IO[bytes] | None = None) -> None:
-        """Run a script: statements over any number of lines, backslash commands on a line of their own. The data of
-        a COPY are the lines after it, or what is in the file."""
-        source = iter(lines)
-        buffer = ""
-        for line in source:
-            if is_blank(buffer) and line.lstrip().startswith("\\"):
-                self.command(line.strip())
-                buffer = ""
-                continue
-            statements, buffer = cut(buffer + line)
-            for statement in statements:
-                self.run(statement, _data(statement, source, file))
-        if not is_blank(buffer):
-            self.run(buffer.strip(), _data(buffer, source, file))
-
-    def run(self, sql: str, data: Iterable[bytes] | None = None) -> None:
-        """Run one statement and show its outcome. `data`: of a COPY."""
-        started = time.perf_counter()
+    def run(
+        self,
+        sql: str,
+        data: Iterable[bytes] | None = None,
+        keep: Callable[[Iterable[bytes]], None] | None = None,
+    ) -> bool:
+        """Run one statement and show its outcome; whether it succeeded. A COPY reads `data`, or writes to `keep`."""
+        started, done = time.perf_counter(), False
         try:
-            if copies_in(sql) and data is not None:
-                try:
-                    self._tag(self.conn.copy_in(sql, data))
-                except DataError as error:
-                    if error.sqlstate == "22021" and not error.hint:
-                        error.hint = (
-                            "Data in another encoding needs its name: COPY … WITH (ENCODING 'WIN1252')."
-                        )
-                    raise
-            elif copies_out(sql):
-                for chunk in self.conn.copy_out(sql):
-                    self.write(chunk.decode(errors="replace"))
-            else:
-                self._show(self.conn.execute(sql))
+            try:
+                self._send(sql, data, keep)
+            finally:
+                for notice in self.conn.notices:
+                    self.warn(f"{self.script.place(self._line)}{notice}\n")
+            done = True
         except Error as error:
-            self._notices()
-            self.warn(format_error(error, sql))
-            if self.conn.lost:
-                self.conn.rollback()
-                self.warn("The connection was lost, and the open transaction with it.\n")
-            if not self.interactive:
-                raise Failed from error
+            self.fail(format_error(error, sql), sql.count("\n", 0, error.position))
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            self.fail(explain(error))
         except KeyboardInterrupt:
             self.warn("canceled\n")
             if not self.interactive:
                 raise Failed from None
-        else:
-            self._notices()
         if self.timing:
             self.warn(f"Time: {(time.perf_counter() - started) * 1000:.3f} ms\n")
+        return done
+
+    def _send(
+        self, sql: str, data: Iterable[bytes] | None, keep: Callable[[Iterable[bytes]], None] | None
+    ) -> None:
+        if data is not None:
+            try:
+                self._tag(self.conn.copy_in(sql, data))
+            except DataError as error:
+                if error.sqlstate == "22021" and not error.hint:
+                    error.hint = "Data in another encoding needs its name: COPY … WITH (ENCODING 'WIN1252')."
+                raise
+        elif keep is not None:
+            keep(self.conn.copy_out(sql))
+        elif copies_out(sql):
+            for chunk in self.conn.copy_out(sql):
+                self.display.write(chunk.decode(errors="replace"))
+        else:
+            self._show(self.conn.execute(sql))
 
     def _show(self, cursor: Cursor) -> None:
         more: bool | None = True
         while more:
             if cursor.description is not None:
-                self.write(format_result(cursor, self.style))
+                self.display.show(cursor)
                 if not cursor.statusmessage.startswith("SELECT"):
                     self._tag(cursor.statusmessage)
             elif cursor.statusmessage:
+                self.names_stale |= cursor.statusmessage.startswith("SELECT")  # CREATE TABLE AS
                 self._tag(cursor.statusmessage)
             more = cursor.nextset()
 
     def _tag(self, tag: str) -> None:
-        if tag.startswith(_DDL):
-            self.names_stale = True
-        if self.interactive or self.style in ("table", "vertical"):
+        self.names_stale |= tag.startswith(_CHANGES_NAMES)
+        if self.interactive or self.display.look.for_people:
             self.warn(f"{tag}\n")
 
-    def _notices(self) -> None:
-        for notice in self.conn.notices:
-            self.warn(f"{notice}\n")
 
-    # backslash commands
-
-    def command(self, line: str) -> None:
-        """Run one backslash command."""
-        word, _, argument = line.partition(" ")
-        argument = argument.strip().rstrip(";")
-        handler = _COMMANDS.get(word.rstrip(";"))
-        if handler is None:
-            self._fail(f"invalid command {word}: \\? lists the commands")
-            return
-        handler(self, argument)
-
-    def _fail(self, message: str) -> None:
-        """Say what went wrong with a backslash command; it ends a script as a failed statement does."""
-        self.warn(f"{message}\n")
-        if not self.interactive:
-            raise Failed
-
-    def _switch(self, command: str, argument: str, now: bool) -> bool:
-        """What \\x or \\timing is to be: what its argument says, without one the opposite of now."""
-        if argument.lower() not in ("", "on", "off"):
-            self._fail(f"{command}: expected on or off, not {argument}")
-            return now
-        return argument.lower() == "on" if argument else not now
-
-    def _quit(self, argument: str) -> None:
-        raise Quit
-
-    def _help(self, argument: str) -> None:
-        self.write(HELP)
-
-    def _toggle_vertical(self, argument: str) -> None:
-        vertical = self._switch("\\x", argument, self.style == "vertical")
-        self.style = "vertical" if vertical else self._base_style
-        self.warn(f"Expanded display is {'on' if self.style == 'vertical' else 'off'}.\n")
-
-    def _toggle_timing(self, argument: str) -> None:
-        self.timing = self._switch("\\timing", argument, self.timing)
-        self.warn(f"Timing is {'on' if self.timing else 'off'}.\n")
-
-    def _include(self, argument: str) -> None:
-        if self._depth >= _INCLUDES_MAX:
-            self.warn("\\i: files include each other too deeply\n")
-            raise Failed
-        if not argument:
-            self._fail("\\i: which file?")
-            return
-        self._depth += 1
-        failure = ""
-        interactive, self.interactive = self.interactive, False
-        try:
-            with open(os.path.expanduser(argument), encoding="utf-8-sig", newline="\n") as lines:
-                self.run_lines(lines)
-        except OSError as error:
-            failure = error.strerror or str(error)
-        except UnicodeDecodeError:
-            failure = "this is not UTF-8 text"
-        except Failed:
-            if not interactive:
-                raise
-        finally:
-            self._depth -= 1
-            self.interactive = interactive
-        if failure:
-            self._fail(f"\\i: {argument}: {failure}")
-
-    def _describe(self, argument: str) -> None:
-        if not argument:
-            self._run_query(describe.TABLES.format(kinds="'r', 'v', 'S', 'p'"))
-            return
-        try:
-            found = describe.find_table(self.conn, argument)
-            if found is None:
-                self._fail(f'Did not find any table named "{argument}".')
-                return
-            oid, title = found
-            self.write(f"{title}\n")
-            cursor = self.conn.execute(describe.columns_query(oid))
-            text = format_result(cursor, self.style)
-            self.write(text.rpartition("(")[0] if self.style == "table" else text)
-            if self.style in ("table", "vertical"):
-                self.write(describe.footer(self.conn, oid))
-        except Error as error:
-            self._fail(format_error(error, "").rstrip("\n"))
-
-    def _tables(self, argument: str) -> None:
-        self._run_query(describe.TABLES.format(kinds="'r', 'p'"))
-
-    def _databases(self, argument: str) -> None:
-        self._run_query(describe.DATABASES)
-
-    def _run_query(self, sql: str) -> None:
-        timing, self.timing = self.timing, False
-        try:
-            self.run(sql)
-        finally:
-            self.timing = timing
-
-    def _conninfo(self, argument: str) -> None:
-        version = self.conn.parameters.get("server_version", "unknown")
-        self.write(f"{self.conn.where}, server {version}\n")
-
-
-_COMMANDS: Final[dict[str, Callable[[Runner, str], None]]] = {
-    "\\q": Runner._quit,
-    "\\quit": Runner._quit,
-    "\\?": Runner._help,
-    "\\h": Runner._help,
-    "\\x": Runner._toggle_vertical,
-    "\\timing": Runner._toggle_timing,
-    "\\i": Runner._include,
-    "\\d": Runner._describe,
-    "\\dt": Runner._tables,
-    "\\l": Runner._databases,
-    "\\conninfo": Runner._conninfo,
-}
-COMMAND_NAMES: Final = tuple(sorted(_COMMANDS))
-
-
-def _data(sql: str, lines: Iterator[str], file: IO[bytes] | None) -> Iterator[bytes]:
-    return copy_lines(lines) if file is None else file_data(sql, file)
-
-
-def copy_lines(lines: Iterator[str]) -> Iterator[bytes]:
-    """COPY data up to the line `\\.` or the end."""
-    for line in lines:
-        if line.rstrip("\r\n") == "\\.":
-            return
-        yield line.encode() if line.endswith("\n") else f"{line}\n".encode()
+def explain(error: OSError) -> str:
+    """The file and what is wrong with it."""
+    return f"{error.filename or 'cannot read or write'}: {error.strerror or error}"

@@ -1,20 +1,24 @@
 """Cutting what a user types into statements: only as much of SQL's lexical structure as that needs.
 
-A semicolon ends a statement, outside quotes, dollar quotes and comments. An unfinished quote or comment means that the
-statement goes on.
+A semicolon ends a statement, outside quotes, dollar quotes, comments and BEGIN ATOMIC … END. An unfinished quote or
+comment means that the statement goes on.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Final
 
+VARIABLE: Final = r""":(?:\w+|'\w+'|"\w+")"""
 _PIECE: Final = re.compile(
-    r"""
-    (?P<skip> [eE]'(?:[^'\\]|\\.|'')*' | '(?:[^']|'')*' | "(?:[^"]|"")*" | --[^\n]*
-        | \$(?P<tag>[A-Za-z_][A-Za-z_0-9]*|)\$ .*? \$(?P=tag)\$ | \w+ )
+    rf"""
+    (?P<skip> [eE]'(?:[^'\\]|\\.|'')*+' | '(?:[^']|'')*' | "(?:[^"]|"")*" | --[^\r\n]*
+        | \$(?P<tag>[A-Za-z_][A-Za-z_0-9]*|)\$ .*? \$(?P=tag)\$ | (?![eE]')\w[\w$]* | :: | [()] )
+    | (?P<variable> {VARIABLE} )
+    | (?P<command> \\ )
     | (?P<comment> /\* )
-    | (?P<open> ' | " | \$(?:[A-Za-z_][A-Za-z_0-9]*|)\$ )
+    | (?P<open> [eE]?' | " | \$(?:[A-Za-z_][A-Za-z_0-9]*|)\$ )
     | (?P<end> ; )
     """,
     re.VERBOSE | re.DOTALL,
@@ -22,28 +26,54 @@ _PIECE: Final = re.compile(
 _COMMENT: Final = re.compile(r"/\*|\*/")
 _COPY_IN: Final = re.compile(r"\s*copy\b.*\bfrom\s+stdin\b", re.IGNORECASE | re.DOTALL)
 _COPY_OUT: Final = re.compile(r"\s*copy\b.*\bto\s+stdout\b", re.IGNORECASE | re.DOTALL)
-_BLANK: Final = re.compile(r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*", re.DOTALL)
+_SPACE: Final = re.compile(r"(?:\s+|--[^\r\n]*)++")
+_BARE: Final = {"help": "\\?", "exit": "\\q", "quit": "\\q"}
+
+
+def pieces(text: str) -> Iterator[re.Match[str]]:
+    """Words, quoted texts, variables, parentheses, semicolons and backslashes, up to what is left open."""
+    at: int | None = 0
+    while at is not None and (piece := _PIECE.search(text, at)) is not None and not piece["open"]:
+        if piece["comment"]:
+            at = _comment_end(text, piece.end())
+        else:
+            at = piece.end()
+            yield piece
+
+
+def spans(text: str) -> tuple[list[tuple[int, int]], int]:
+    """Where the finished statements lie, from the first word to the semicolon, and where the rest begins."""
+    found = []
+    start = depth = 0
+    previous = ""
+    for piece in pieces(text):
+        word = piece[0].lower()
+        if depth:
+            depth += (word == "case") - (word == "end")
+        elif word == "atomic" and previous == "begin":
+            depth = 1
+        elif word == ";":
+            if (first := code_start(text, start)) < piece.start():
+                found.append((first, piece.start()))
+            start = piece.end()
+        previous = word
+    return found, start
 
 
 def cut(text: str) -> tuple[list[str], str]:
     """The finished statements (without their semicolons) and the rest."""
-    statements = []
-    start = at = 0
-    while (piece := _PIECE.search(text, at)) is not None:
-        at = piece.end()
-        if piece["comment"]:
-            closed = _comment_end(text, at)
-            if closed is None:
-                break
-            at = closed
-        elif piece["open"]:
-            break
-        elif piece["end"]:
-            statement = text[start : piece.start()]
-            if not is_blank(statement):
-                statements.append(statement.strip())
-            start = at
-    return statements, text[start:]
+    found, rest = spans(text)
+    return [text[start:end].rstrip() for start, end in found], text[rest:]
+
+
+def code_start(text: str, at: int = 0) -> int:
+    """Where white space and comments end."""
+    while True:
+        if space := _SPACE.match(text, at):
+            at = space.end()
+        if not text.startswith("/*", at) or (end := _comment_end(text, at + 2)) is None:
+            return at
+        at = end
 
 
 def _comment_end(text: str, at: int) -> int | None:
@@ -57,19 +87,22 @@ def _comment_end(text: str, at: int) -> int | None:
     return None
 
 
-def ending_command(text: str) -> tuple[str, str]:
-    """What stands before a backslash command on the last line, and the command; ("", "") without one.
+def split_command(text: str) -> tuple[str, str]:
+    """What stands before the first backslash outside quotes and comments, as whole lines, and the command."""
+    for piece in pieces(text):
+        if piece["command"]:
+            return text[: piece.start()] + "\n", text[piece.start() :].strip()
+    return text, ""
 
-    Inside a quote or a comment there are no commands."""
-    before, _, line = text.rstrip().rpartition("\n")
-    if not line.lstrip().startswith("\\") or not is_blank(cut(before + "\n;")[1]):
-        return "", ""
-    return before, line.strip()
+
+def bare_command(line: str) -> str:
+    """The backslash command that a word such as `exit` stands for, if any."""
+    return _BARE.get(line.strip().rstrip(";").lower(), "")
 
 
 def is_blank(text: str) -> bool:
     """Nothing but white space and comments."""
-    return _BLANK.fullmatch(text) is not None
+    return code_start(text) == len(text)
 
 
 def copies_in(statement: str) -> bool:

@@ -1,0 +1,144 @@
+"""Scripts, backslash commands and completion, against a real database."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from prompt_toolkit.completion import CompleteEvent
+from prompt_toolkit.document import Document
+
+from tests.conftest import POSTGRES_BIN
+from txndb.client import Connection, connect
+from txndb.shell.commands import dispatch
+from txndb.shell.completion import SqlCompleter
+from txndb.shell.display import Display
+from txndb.shell.runner import Failed, Quit, Runner
+
+Run = Callable[[str | bytes], tuple[str, str]]
+SCHEMA = """CREATE TABLE people (id INT PRIMARY KEY, name TEXT); COMMENT ON COLUMN people.name IS 'in full';
+CREATE TABLE "Pets" (nick TEXT, owner INT REFERENCES people); CREATE VIEW names AS SELECT name FROM people"""
+
+
+@pytest.fixture(scope="module")
+def database() -> Iterator[Connection]:
+    with connect(autocommit=True) as conn:
+        conn.execute(SCHEMA)
+        yield conn
+
+
+@pytest.fixture
+def run(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
+    """Runs a file; its results as CSV, and its messages."""
+    monkeypatch.chdir(tmp_path)
+
+    def run_file(script: str | bytes) -> tuple[str, str]:
+        Path("a.sql").write_bytes(script.encode() if isinstance(script, str) else script)
+        shown, said = list[str](), list[str]()
+        runner = Runner(database.clone(), Display("csv", shown.append), said.append, dispatch)
+        with suppress(Failed, Quit):
+            runner.run_file("a.sql")
+        runner.conn.close()
+        return "".join(shown), "".join(said)
+
+    return run_file
+
+
+@pytest.mark.parametrize(
+    ("script", "shown"),
+    [
+        ("\ufeffSELECT length('a\r\nb') n;\r\n\\echo x\r\n", "n\n4\nx\n"),
+        ("/* a */ SELECT 1 n /* b */;", "n\n1\n"),
+        ("\\set text 'it''s'\nSELECT :'text'::text :\"text\", ':text' b;", "it's,b\nit's,:text\n"),
+        ("\\set a 1\n\\echo -n :a 'x  y'\n\\unset a\n\\echo :a", "1 x  y:a\n"),
+        ("\\pset format unaligned\n\\pset null ?\n\\pset tuples_only\nSELECT 1, NULL;", "1|?\n"),
+        ("\\pset format json\nSELECT '::1'::inet a, int4range(1, 2) b", '[\n  {"a":"::1","b":"[1,2)"}\n]\n'),
+        ("SELECT 1 n \\watch 0 c=2", "n\n1\nn\n1\n"),
+        ("SELECT 1 AS\nexit\n;\nexit\nSELECT 2;", "exit\n1\n"),
+        (
+            "\\set ON_ERROR_STOP off\nCOPY no FROM stdin;\nSELECT 1;\n\\.\n\\echo on\n\\c no\n\\echo never",
+            "on\n",
+        ),
+        ("\\di peo*", "Schema,Name,Type,Owner,Table\npublic,people_pkey,index,root,people\n"),
+    ],
+)
+def test_what_a_script_shows(run: Run, script: str, shown: str) -> None:
+    assert run(script)[0] == shown
+
+
+@pytest.mark.parametrize(
+    ("script", "said"),
+    [
+        ("SELECT 1;\n-- a\n\nSELECT 1,\nwrong,\n2;", 'a.sql:5: ERROR:  column "wrong"'),
+        ("-- a\nCOPY people FROM stdin;\n\\.\nSELECT\n1/0", "a.sql:4: ERROR:  division"),
+        ("SELECT 1;".encode("utf-16"), "a.sql: this is UTF-16 text; save it as UTF-8"),
+        ("SELECT 1;".encode("utf-16-be"), "a.sql: this is UTF-16BE text"),
+        (b"\n'\xe4'", "a.sql:2: this is not UTF-8"),
+        ("\\restrict k\n\\o x", "a.sql:2: \\o: backslash commands are restricted"),
+        ("\\restrict k\n\\unrestrict j", "a.sql:2: \\unrestrict: wrong key"),
+        ("\\copy people from no.csv", "a.sql:1: \\copy: no.csv: No such file"),
+        ("\\copy people to no/no.csv", "a.sql:1: no/no.csv: No such file"),
+        ("\\echo 'open", "a.sql:1: \\echo: a quote is not closed"),
+        ("\\i a.sql", "a.sql:1: \\i: files include each other"),
+    ],
+)
+def test_a_failure_says_where(run: Run, script: str | bytes, said: str) -> None:
+    assert run(script)[1].startswith(said)
+
+
+def test_descriptions_and_help(run: Run) -> None:
+    shown, _ = run('\\dn\n\\du\n\\pset format aligned\n\\d+ people\n\\d "Pets"\n\\d+ names\nhelp')
+    wanted = ("public,", "Superuser", "in full", "Referenced by", "Foreign-key", "View definition", "\\watch")
+    assert [text for text in wanted if text not in shown] == []
+
+
+def test_files_are_written_and_read(run: Run) -> None:
+    shown, said = run(
+        "CREATE TEMP TABLE t (a TEXT);\n\\copy (SELECT 'to' FROM (VALUES (1)) v) TO 'a b.csv' csv header\n"
+        "\\copy t FROM 'a b.csv' (FORMAT csv, HEADER)\n\\o out\nTABLE t;\n\\o\n\\copy no TO out"
+    )
+    assert (shown, Path("out").read_text(), said[:8]) == ("", "a\nto\n", "a.sql:7:")
+
+
+def test_the_last_statement_is_edited(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("VISUAL", "perl -pi -e s/1/2/")
+    assert run("SELECT 1 n;\n\\e") == ("n\n1\nn\n2\n", "")
+
+
+def test_a_file_of_pg_dump(run: Run, postgres_url: str) -> None:
+    with connect(postgres_url, autocommit=True) as admin:
+        admin.execute('CREATE DATABASE "a zoo"')
+        with admin.clone(database="a zoo") as conn:
+            conn.execute(SCHEMA + "; INSERT INTO people VALUES (1, 'a;\\q'), (2, NULL)")
+        dump = subprocess.check_output(
+            [POSTGRES_BIN / "pg_dump", "--create", f"{postgres_url}?dbname=a%20zoo"]
+        )
+        admin.execute('DROP DATABASE "a zoo"')
+    shown, said = run(dump + b"SELECT current_database(), max(name) FROM public.names;")
+    assert shown.endswith("a zoo,a;\\q\n"), said
+
+
+@pytest.mark.parametrize(
+    ("typed", "offered"),
+    [
+        ("SELECT 1; sel|", ["select"]),
+        ("SELECT * FROM pe|", ['"Pets"', "people"]),
+        ("SELECT | FROM people", ["id", "name"]),
+        ('SELECT * FROM people JOIN "Pets" AS p ON p.|', ["p.nick", "p.owner"]),
+        ("INSERT INTO people (id, na|", ["name"]),
+        ("SELECT * FROM people ORDER |", ["BY"]),
+        ("SELECT 1::uu|", ["uuid"]),
+        ("SELECT 'na|", []),
+        ("DROP INDEX IF EXISTS peo|", ["people_pkey"]),
+        ("SET statement_t|", ["statement_timeout"]),
+        ("\\wa|", ["\\watch"]),
+        ("\\c def|", ["defaultdb"]),
+    ],
+)
+def test_completion_knows_where_it_is(database: Connection, typed: str, offered: list[str]) -> None:
+    completer = SqlCompleter(Runner(database, Display("csv", print), print, dispatch))
+    found = completer.get_completions(Document(typed.replace("|", ""), typed.index("|")), CompleteEvent())
+    assert [one.text for one in found] == offered

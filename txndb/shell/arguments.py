@@ -1,0 +1,64 @@
+"""Variables in statements and the arguments of backslash commands, by psql's rules."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from txndb.shell.statements import VARIABLE, pieces
+
+_QUOTED: Final = r"""'(?:[^'\\]|\\.|'')*'|"(?:[^"]|"")*\""""
+_WORD: Final = re.compile(rf"""(?:{_QUOTED}|[^\s'"])+|(['"])""")
+_PART: Final = re.compile(f"::|{VARIABLE}|{_QUOTED}")
+_ESCAPES: Final = {"\\n": "\n", "\\t": "\t", "\\r": "\r"}
+_TRUTHS: Final = dict.fromkeys(("on", "true", "yes", "1"), True) | dict.fromkeys(
+    ("off", "false", "no", "0"), False
+)
+
+
+class Misuse(Exception):
+    """A backslash command cannot be done as it was given."""
+
+
+def _value(reference: str, variables: Mapping[str, str]) -> str:
+    value = variables.get(reference.strip(":'\""))
+    if value is None:
+        return reference
+    quote = reference[-1]
+    return quote + value.replace(quote, 2 * quote) + quote if quote in "'\"" else value
+
+
+def substitute(sql: str, variables: Mapping[str, str]) -> str:
+    """The statement with values for :name, :'name' and :"name", outside its quotes and comments."""
+    if not variables:
+        return sql
+    for piece in reversed([piece for piece in pieces(sql) if piece["variable"]]):
+        sql = sql[: piece.start()] + _value(piece[0], variables) + sql[piece.end() :]
+    return sql
+
+
+def words(text: str, variables: Mapping[str, str]) -> list[str]:
+    """The arguments of a command. Single quotes are taken off; double ones stay, for they belong to names."""
+
+    def meaning(part: re.Match[str]) -> str:
+        if part[0][0] == "'":
+            return re.sub(r"\\.|''", lambda pair: _ESCAPES.get(pair[0], pair[0][1]), part[0][1:-1])
+        return _value(part[0], variables) if part[0][0] == ":" else part[0]
+
+    found = list(_WORD.finditer(text))
+    if any(word[1] for word in found):
+        raise Misuse("a quote is not closed")
+    return [_PART.sub(meaning, word[0]) for word in found]
+
+
+def unquoted(word: str, quote: str = '"') -> str:
+    """Without the quotes around it, if it has them."""
+    return word[1:-1].replace(2 * quote, quote) if len(word) > 1 and word[0] == word[-1] == quote else word
+
+
+def switch(argument: str, now: bool) -> bool:
+    """What the argument says; without one, the opposite of now."""
+    if argument and argument.lower() not in _TRUTHS:
+        raise Misuse(f"expected on or off, not {argument}")
+    return _TRUTHS.get(argument.lower(), not now)

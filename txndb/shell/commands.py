@@ -1,0 +1,277 @@
+"""The backslash commands: one table, from which they are run, listed and completed."""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import Final, NamedTuple
+
+import click
+
+from txndb.client import Error, connect
+from txndb.shell import describe
+from txndb.shell.arguments import Misuse, substitute, switch, unquoted, words
+from txndb.shell.copyfiles import copy
+from txndb.shell.output import Look, format_error
+from txndb.shell.runner import Failed, Quit, Runner, explain
+
+_WATCH: Final = re.compile(
+    r"(?:(?:i|interval)=)?(?P<seconds>\d{0,6}\.?\d{1,3})|(?:c|count)=(?P<times>[1-9]\d*)"
+)
+_DBNAME: Final = re.compile(r"dbname=(?:'((?:[^'\\]|\\.)*)'|(\S+))")
+
+
+def dispatch(runner: Runner, line: str) -> None:
+    """Run one backslash command."""
+    word, *rest = line.rstrip("; ").split(maxsplit=1)
+    command = COMMANDS.get(_ALIASES.get(word, word))
+    if command is None:
+        runner.fail(f"invalid command {word}: \\? lists the commands")
+        return
+    try:
+        if runner.restriction and command.run is not _unrestrict:
+            raise Misuse("backslash commands are restricted; only \\unrestrict is allowed")
+        command.run(runner, "".join(rest))
+    except (Misuse, click.ClickException) as error:
+        runner.fail(f"{word}: {error}")
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        runner.fail(f"{word}: {explain(error)}")
+    except Error as error:
+        runner.fail(format_error(error, ""))
+
+
+def _quit(runner: Runner, argument: str) -> None:
+    raise Quit
+
+
+def _help(runner: Runner, argument: str) -> None:
+    for name, command in COMMANDS.items():
+        runner.display.echo(f"  {name + ' ' + command.arguments:28}{command.summary}\n")
+    runner.display.echo(
+        "A statement ends with a semicolon. Tab completes. Ctrl-C cancels what runs, or clears the line.\n"
+    )
+
+
+# output
+
+
+def _expand(runner: Runner, argument: str) -> None:
+    runner.display.set("expanded", argument)
+    runner.warn(f"Expanded display is {'on' if runner.display.look.expanded else 'off'}.\n")
+
+
+def _timing(runner: Runner, argument: str) -> None:
+    runner.timing = switch(argument, runner.timing)
+    runner.warn(f"Timing is {'on' if runner.timing else 'off'}.\n")
+
+
+def _pset(runner: Runner, argument: str) -> None:
+    given, display = words(argument, runner.variables), runner.display
+    if not given:
+        display.echo("".join(map(display.describe, Look.__struct_fields__)))
+    elif given[0] == "pager":
+        runner.warn("There is no pager.\n")
+    else:
+        display.set(given[0], " ".join(given[1:]) if given[1:] else None)
+        runner.warn(display.describe(given[0]))
+
+
+def _output(runner: Runner, argument: str) -> None:
+    if argument.startswith("|"):
+        raise Misuse("expected a file, not a pipe")
+    runner.display.redirect(_path(runner, argument))
+
+
+def _echo(runner: Runner, argument: str) -> None:
+    given = words(argument, runner.variables)
+    runner.display.echo(" ".join(given[1:]) if given[:1] == ["-n"] else " ".join(given) + "\n")
+
+
+# scripts
+
+
+def _set(runner: Runner, argument: str) -> None:
+    if not argument:
+        runner.display.echo(
+            "".join(f"{name} = '{text}'\n" for name, text in sorted(runner.variables.items()))
+        )
+        return
+    name, *parts = words(argument, runner.variables)
+    value = "".join(parts)
+    if not re.fullmatch(r"\w+", name):
+        raise Misuse(f"{name} is no name for a variable")
+    if name == "ON_ERROR_STOP":
+        switch(value, False)
+    elif name == "AUTOCOMMIT":
+        runner.conn.autocommit = switch(value, False)
+    runner.variables[name] = value
+
+
+def _unset(runner: Runner, argument: str) -> None:
+    runner.variables.pop(argument, None)
+
+
+def _path(runner: Runner, argument: str) -> str:
+    if argument.startswith(("'", '"', ":")):
+        argument = unquoted(" ".join(words(argument, runner.variables)))
+    return os.path.expanduser(argument)
+
+
+def _include(runner: Runner, argument: str, *, beside: bool = False) -> None:
+    if not argument:
+        raise Misuse("which file?")
+    try:
+        runner.run_file(
+            os.path.join(os.path.dirname(runner.script.name) if beside else "", _path(runner, argument))
+        )
+    finally:
+        runner.restriction = ""  # a dump that broke off has not lifted its own
+
+
+def _restrict(runner: Runner, argument: str) -> None:
+    if not argument:
+        raise Misuse("with which key?")
+    runner.restriction = argument
+
+
+def _unrestrict(runner: Runner, argument: str) -> None:
+    if argument != runner.restriction:
+        raise Misuse("wrong key" if runner.restriction else "nothing is restricted")
+    runner.restriction = ""
+
+
+def _encoding(runner: Runner, argument: str) -> None:
+    if not argument:
+        runner.display.echo("UTF8\n")
+    elif argument.upper() not in ("UTF8", "UTF-8", "SQL_ASCII"):  # pg_dump writes the last before a \connect
+        raise Misuse("the shell reads and writes UTF8 only")
+
+
+# the statement at hand
+
+
+def _take_statement(runner: Runner) -> str:
+    runner.last, runner.buffer = substitute(runner.buffer.strip(), runner.variables) or runner.last, ""
+    if not runner.last:
+        raise Misuse("there is no statement yet")
+    return runner.last
+
+
+def _edit(runner: Runner, argument: str) -> None:
+    if argument:
+        click.edit(filename=_path(runner, argument))
+        _include(runner, argument)
+        return
+    edited = click.edit(runner.buffer or (runner.last and runner.last + ";"), extension=".sql")
+    if edited is not None:
+        runner.buffer = ""
+        for line in io.StringIO(edited.rstrip() + "\n"):
+            runner.feed(line)
+
+
+def _watch(runner: Runner, argument: str) -> None:
+    sql, seconds, times = _take_statement(runner), 2.0, 0
+    for word in words(argument, runner.variables):
+        if (found := _WATCH.fullmatch(word)) is None:
+            raise Misuse(f"expected seconds or count=N, not {word}")
+        seconds, times = float(found["seconds"] or seconds), int(found["times"] or times)
+    with suppress(KeyboardInterrupt):
+        for number in count(1):
+            if runner.display.look.for_people:
+                runner.display.write(f"{time.strftime('%c')} (every {seconds:g}s)\n\n")
+            if not runner.run(sql) or number == times:
+                return
+            time.sleep(seconds)
+
+
+# the connection
+
+
+def _connect(runner: Runner, argument: str) -> None:
+    given = [unquoted(word) for word in words(argument, runner.variables) if word != "-reuse-previous=on"]
+    database, user, *more = ["" if word == "-" else word for word in (*given, "", "")]
+    if named := _DBNAME.fullmatch(database):
+        database = re.sub(r"\\(.)", r"\1", named[1] or named[2] or "")
+    try:
+        if any(more):
+            raise Error("another host is given as a URL: \\c txndb://host:port/database")
+        if "://" in database and not named:
+            made = connect(database, autocommit=runner.conn.autocommit, application_name="txndb sql")
+        else:
+            made = runner.conn.clone(database=database, user=user)
+    except Error as error:
+        runner.fail(format_error(error, ""))
+        raise Failed from None  # whatever ON_ERROR_STOP says: the rest would run in the wrong database
+    runner.conn.close()
+    runner.conn, runner.names_stale = made, True
+    runner.warn(f"You are now connected to {made.where}.\n")
+
+
+def _conninfo(runner: Runner, argument: str) -> None:
+    runner.display.echo(
+        f"{runner.conn.where}, server {runner.conn.parameters.get('server_version', 'unknown')}\n"
+    )
+
+
+class Command(NamedTuple):
+    """What a command does, and its line in the help."""
+
+    run: Callable[[Runner, str], None]
+    arguments: str
+    summary: str
+
+
+def _relations(kinds: str, summary: str, *, verbose: bool = False) -> Command:
+    return Command(partial(describe.relations, kinds=kinds, verbose=verbose), "[PATTERN]", summary)
+
+
+COMMANDS: Final = {
+    "\\d": Command(describe.details, "[PATTERN]", "all relations, or columns, indexes and constraints"),
+    "\\d+": Command(
+        partial(describe.details, verbose=True), "[PATTERN]", "also comments and views' definitions"
+    ),
+    "\\dt": _relations("rp", "tables"),
+    "\\dt+": _relations("rp", "tables with their comments", verbose=True),
+    "\\di": _relations("iI", "indexes"),
+    "\\dv": _relations("vm", "views"),
+    "\\ds": _relations("S", "sequences"),
+    "\\dn": Command(partial(describe.listing, describe.SCHEMAS), "[PATTERN]", "schemas"),
+    "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
+    "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
+    "\\c": Command(_connect, "[DATABASE [USER] | URL]", "connect anew"),
+    "\\conninfo": Command(_conninfo, "", "where this is connected"),
+    "\\encoding": Command(_encoding, "", "the encoding of the shell"),
+    "\\x": Command(_expand, "[on|off]", "one column a line"),
+    "\\pset": Command(_pset, "[OPTION [VALUE]]", "how results look"),
+    "\\timing": Command(_timing, "[on|off]", "how long each statement took"),
+    "\\o": Command(_output, "[FILE]", "send results to a file, or no longer"),
+    "\\echo": Command(_echo, "[-n] TEXT", "print"),
+    "\\set": Command(_set, "[NAME [VALUE]]", "a variable, for :NAME, :'NAME' and :\"NAME\""),
+    "\\unset": Command(_unset, "NAME", "forget a variable"),
+    "\\copy": Command(copy, "TABLE FROM|TO FILE", "COPY with a file of this machine"),
+    "\\i": Command(_include, "FILE", "run a file"),
+    "\\ir": Command(partial(_include, beside=True), "FILE", "run a file beside the running script"),
+    "\\e": Command(_edit, "[FILE]", "edit the statement or a file, and run it"),
+    "\\watch": Command(_watch, "[SECONDS] [count=N]", "run the statement again and again"),
+    "\\restrict": Command(_restrict, "KEY", "refuse backslash commands"),
+    "\\unrestrict": Command(_unrestrict, "KEY", "allow them again"),
+    "\\?": Command(_help, "", "this help (also: help)"),
+    "\\q": Command(_quit, "", "leave (also: exit, quit, Ctrl-D)"),
+}
+_ALIASES: Final = {
+    "\\quit": "\\q",
+    "\\h": "\\?",
+    "\\connect": "\\c",
+    "\\edit": "\\e",
+    "\\out": "\\o",
+    "\\include": "\\i",
+    "\\COPY": "\\copy",
+}

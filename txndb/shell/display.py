@@ -1,0 +1,57 @@
+"""Where results go and how they look: what \\o and \\pset change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from io import FileIO
+
+from txndb.client import Cursor
+from txndb.shell.arguments import Misuse, switch
+from txndb.shell.output import FORMATS, Look, format_result
+
+
+class Display:
+    """`echo` always writes to the standard output."""
+
+    def __init__(self, style: str, echo: Callable[[str], object]) -> None:
+        self.echo = echo
+        self.look = Look(format="table" if style == "vertical" else style, expanded=style == "vertical")
+        self._file: FileIO | None = None
+
+    def write(self, text: str) -> None:
+        """To where results go."""
+        if self._file is None:
+            self.echo(text)
+            return
+        left = memoryview(text.encode())
+        while left:
+            left = left[self._file.write(left) :]
+
+    def show(self, cursor: Cursor) -> None:
+        """The rows of a result."""
+        self.write(format_result(cursor, self.look.style, self.look))
+
+    def redirect(self, path: str) -> None:
+        """Send results to a file; without one, to the standard output again."""
+        old, self._file = self._file, FileIO(path, "w") if path else None
+        if old is not None:
+            old.close()
+
+    def describe(self, name: str) -> str:
+        """An option and its value, as a line."""
+        value = getattr(self.look, name)
+        return f"{name} is {('on' if value else 'off') if isinstance(value, bool) else repr(value)}.\n"
+
+    def set(self, name: str, value: str | None) -> None:
+        """Change an option; a switch without a value is turned."""
+        if name not in Look.__struct_fields__:
+            raise Misuse(f"unknown option {name}: there are {', '.join(Look.__struct_fields__)}")
+        now = getattr(self.look, name)
+        if isinstance(now, bool):
+            setattr(self.look, name, switch(value or "", now))
+        elif value is not None:
+            if name == "format":
+                value = "table" if value == "aligned" else value
+                if value not in FORMATS:
+                    raise Misuse(f"unknown format {value}: there are {', '.join(FORMATS)}")
+            setattr(self.look, name, value)

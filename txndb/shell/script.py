@@ -1,0 +1,65 @@
+"""The lines of a script, as they are in the file, and where in it the shell stands."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Iterable, Iterator
+
+from txndb.shell.copydata import marked_as
+
+
+class NotText(Exception):
+    """A script cannot be read on."""
+
+
+class Script:
+    """An iterator of lines that counts them. What was typed has no `name`."""
+
+    def __init__(self, lines: Iterable[str], name: str = "") -> None:
+        self.name = name
+        self.line = 0
+        self._lines = iter(lines)
+
+    def __iter__(self) -> Script:
+        return self
+
+    def __next__(self) -> str:
+        line = next(self._lines)
+        self.line += 1
+        return line
+
+    def place(self, line: int) -> str:
+        """What stands before a message about that line."""
+        return f"{self.name}:{line}: " if self.name else ""
+
+
+def decoded(file: Iterable[bytes], name: str) -> Iterator[str]:
+    """UTF-8 lines with the ends that they have, for those inside a literal are data; without a byte-order mark."""
+    for number, raw in enumerate(file, 1):
+        if number == 1:
+            _must_be_narrow(raw, name)
+            raw = raw.removeprefix(codecs.BOM_UTF8)
+        try:
+            yield raw.decode()
+        except UnicodeDecodeError as error:
+            raise NotText(
+                f"{name}:{number}: this is not UTF-8 text (byte 0x{raw[error.start]:02x}); save it as UTF-8,"
+                " or convert it, as with: iconv -f WINDOWS-1252 -t UTF-8"
+            ) from None
+
+
+def _must_be_narrow(first: bytes, name: str) -> None:
+    unmarked = {0: "UTF-16BE", 1: "UTF-16LE"}.get(first.find(0), "UTF-8")
+    encoding = marked_as(first) or unmarked
+    if encoding != "UTF-8":
+        raise NotText(
+            f"{name}: this is {encoding} text; save it as UTF-8, or convert it: iconv -f {encoding} -t UTF-8"
+        )
+
+
+def copy_lines(lines: Iterator[str]) -> Iterator[bytes]:
+    """COPY data up to the line `\\.` or the end."""
+    for line in lines:
+        if line.rstrip("\r\n") == "\\.":
+            return
+        yield line.encode() if line.endswith("\n") else f"{line}\n".encode()
