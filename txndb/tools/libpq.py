@@ -47,7 +47,7 @@ class LibpqLine:
     def prepare(self, name: bytes, sql: bytes) -> None:
         _check(self._pg.prepare(name, sql))
 
-    def run(self, name: bytes, values: list[bytes | None]) -> int:
+    def run(self, name: bytes, values: list[bytes]) -> int:
         try:
             return _check(self._pg.exec_prepared(name, values))
         except psycopg.Error as error:
