@@ -664,6 +664,9 @@ class DdlActions(QueryActions):
     def move_type(self, pos: int, name: ast.Name, new: Token) -> ast.Rename:
         return self.move_object(pos, "TYPE", None, name, new)
 
+    def own_database(self, pos: int, name: str, role: str) -> ast.Owner:
+        return self.own_object(pos, "DATABASE", None, ast.Name((name,), pos=pos), role)
+
     def own_type(self, pos: int, name: ast.Name, role: str) -> ast.Owner:
         return self.own_object(pos, "TYPE", None, name, role)
 

@@ -169,7 +169,10 @@ def check_role(c: DdlContext, role: str) -> None:
 
 async def own(c: DdlContext, node: ast.Owner) -> str:
     """ALTER … OWNER TO: all roles have all rights, so that there is nothing to change."""
-    if node.kind == "SCHEMA":
+    if node.kind == "DATABASE":
+        if c.catalog.database(node.name.name) is None:
+            raise sql_error("3D000", f'database "{node.name.name}" does not exist')
+    elif node.kind == "SCHEMA":
         find_schema(c, node.name.name)
     elif node.kind in ("TYPE", "DOMAIN"):
         find_type_named(c, node.name)
