@@ -81,3 +81,18 @@ def test_the_first_wrong_line_is_named(client, more, constraint):
         load(client, LINES + more)
     assert caught.value.diag.constraint_name == constraint
     assert f"line {ROWS + 1}" in caught.value.diag.context
+
+
+@pytest.mark.parametrize(("end", "left"), [("rollback", 10), ("commit", 1500)])
+def test_an_index_that_others_know_is_not_written_in_advance(client, url, end, left):
+    """An index on an expression gives the rows a new id, and leaves the other indexes theirs."""
+    lines = LINES.splitlines(True)
+    load(client, "".join(lines[:10]))
+    client.commit()
+    client.execute("DELETE FROM t")
+    client.execute("CREATE INDEX ON t (abs(v))")
+    load(client, "".join(lines[:1500]))
+    getattr(client, end)()
+    with psycopg.connect(url, autocommit=True) as other:
+        other.execute("VACUUM")
+        assert counts(other) == (left, left)

@@ -6,6 +6,7 @@ and are stored while the data arrives, as the entries of a new index are: the co
 
 from __future__ import annotations
 
+from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.ddl.backfill import IndexWriter, NewEntries
@@ -40,15 +41,19 @@ class FreshTable:
 async def fresh_table(block: Block, insert: Insert) -> FreshTable | None:
     """The short way in, where there is one. A savepoint could not take the rows back, and whatever follows from a new
     row could not see those that are on their way."""
-    kv, txn, codec, primary = block.services.kv, block.txn, insert.codec, insert.codec.primary
+    kv, txn, table = block.services.kv, block.txn, insert.codec.table
     if txn is None or block.base is None or block.savepoints or kv.version_in_use < 3:
         return None
-    if codec.table.strategy:  # its rows go to others
+    if table.strategy or has_aftermath(table):  # a partitioned table's rows go to others
         return None
-    known = block.base.by_id(codec.table.id)
-    if has_aftermath(codec.table) or (isinstance(known, TableDesc) and known.primary.id == primary.id):
+    known = block.base.by_id(table.id)
+    if isinstance(known, TableDesc) and not set(known.index_ids).isdisjoint(table.index_ids):
         return None
-    if not txn.may_digest(primary.start, primary.end):  # it has written there
-        return None
-    stored = [batch async for batch in txn.glance().scan(primary.start, primary.end, limit=1)]
-    return None if stored else FreshTable(kv, txn, insert)
+    for index in table.index_ids:
+        start = index_prefix(*index)
+        end = prefix_end(start)
+        if not txn.may_digest(start, end):  # it has written there
+            return None
+        if [batch async for batch in txn.glance().scan(start, end, limit=1)]:
+            return None
+    return FreshTable(kv, txn, insert)
