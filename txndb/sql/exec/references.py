@@ -334,7 +334,26 @@ class Reference:
             for key, group in groups.items():
                 new = successor[key]
                 given = x.with_params([new[p] for p in self.key.columns])
-                await setter.change(group, given)
+                if isinstance(setter, Update) or await self._are_unchanged(group, x):
+                    await setter.change(group, given)
+                    continue
+                async for again in self._children({key: gone[key]}, x, Lock.EXCLUSIVE):
+                    await setter.change(again, given)
+
+    async def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
+        """Whether rows of the child are still as they were read: a trigger of an earlier one may have written."""
+        keys, values = [], []
+        for row in rows:
+            codec, own = self.child, row
+            if codec.table.strategy:
+                codec, own = table_codec(x.catalog, cast(TableDesc, x.catalog.by_id(row[-2]))), row[-1]
+            keys.append(codec.key_of(own))
+            values.append((codec, codec.encode(own)))
+        found = await txn_of(x).get(keys, Lock.EXCLUSIVE)
+        return all(
+            now is not None and codec.encode(codec.decode(now)) == value
+            for now, (codec, value) in zip(found, values, strict=True)
+        )
 
     async def _set(self, gone: Gone, x: ExecContext, what: str, *, deleted: bool) -> None:
         """SET NULL and SET DEFAULT."""
