@@ -51,6 +51,7 @@ def run(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     ("script", "shown"),
     [
         ("\ufeffSELECT length('a\r\nb') n;\r\n\\echo x\r\n", "n\n4\nx\n"),
+        ("-- a\rSELECT -- b;\r1 n;\r\\echo x\rSELECT length('a\rb') n", "n\n1\nx\nn\n3\n"),
         ("/* a */ SELECT 1 n /* b */;", "n\n1\n"),
         ("\\set text 'it''s'\nSELECT :'text'::text :\"text\", ':text' b;", "it's,b\nit's,:text\n"),
         ("\\set a 1\n\\echo -n :a 'x  y'\n\\unset a\n\\echo :a", "1 x  y:a\n"),

@@ -371,7 +371,7 @@ class Dialogue:
 
 
 _COMMITS: Final = re.compile(
-    r"(?:^|;)(?:\s|--[^\n]*\n|/\*.*?\*/)*(?:COMMIT|END)\b", re.IGNORECASE | re.DOTALL
+    r"(?:^|;)(?:\s|--[^\r\n]*[\r\n]|/\*.*?\*/)*(?:COMMIT|END)\b", re.IGNORECASE | re.DOTALL
 )
 _ROLLS_BACK: Final = re.compile(r"\s*(?:ROLLBACK|ABORT)(?:\s+(?:WORK|TRANSACTION))?[\s;]*", re.IGNORECASE)
 _BEGIN: Final = frontend.query("BEGIN")

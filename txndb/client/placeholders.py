@@ -14,7 +14,7 @@ Parameters = Sequence[Any] | Mapping[str, Any]
 _PIECE: Final = re.compile(
     r"""
     (?P<skip> \b[eE]'(?:[^'\\]|\\.|'')*' | '(?:[^']|'')*' | "(?:[^"]|"")*"
-        | \$(?P<tag>[A-Za-z_][A-Za-z_0-9]*|)\$ .*? \$(?P=tag)\$ | --[^\n]* | /\*.*?\*/ )
+        | \$(?P<tag>[A-Za-z_][A-Za-z_0-9]*|)\$ .*? \$(?P=tag)\$ | --[^\r\n]* | /\*.*?\*/ )
     | (?P<escape> %% )
     | %\((?P<name>[^)]+)\)s
     | (?P<format> %s )

@@ -61,7 +61,7 @@ _LISTED_BY: Final = {
     "\\ds": "sequence",
 }
 _NAME: Final = r'(?:[\w.]|"[^"]*")+'
-_TOKEN: Final = re.compile(rf"--[^\n]*|/\*.*?\*/|('[^']*'|{_NAME}|::|\S)", re.DOTALL)
+_TOKEN: Final = re.compile(rf"--[^\r\n]*|/\*.*?\*/|('[^']*'|{_NAME}|::|\S)", re.DOTALL)
 _BEGUN: Final = re.compile(r'[\w."]*\Z')
 
 

@@ -92,7 +92,7 @@ class Runner:
         self._depth += 1
         try:
             for line in script:
-                self.feed(line if line.endswith("\n") else line + "\n")
+                self.feed(line if line.endswith(("\n", "\r")) else line + "\n")
             if not is_blank(self.buffer):
                 self._run_part(self.buffer, code_start(self.buffer), len(self.buffer), script.line)
         except NotText as error:

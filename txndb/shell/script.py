@@ -35,7 +35,7 @@ class Script:
 
 def decoded(file: Iterable[bytes], name: str) -> Iterator[str]:
     """UTF-8 lines with the ends that they have, for those inside a literal are data; without a byte-order mark."""
-    for number, raw in enumerate(file, 1):
+    for number, raw in enumerate(_lines(file), 1):
         if number == 1:
             _must_be_narrow(raw, name)
             raw = raw.removeprefix(codecs.BOM_UTF8)
@@ -46,6 +46,12 @@ def decoded(file: Iterable[bytes], name: str) -> Iterator[str]:
                 f"{name}:{number}: this is not UTF-8 text (byte 0x{raw[error.start]:02x}); save it as UTF-8,"
                 " or convert it, as with: iconv -f WINDOWS-1252 -t UTF-8"
             ) from None
+
+
+def _lines(file: Iterable[bytes]) -> Iterator[bytes]:
+    """In a file without any line feed, a carriage return ends a line."""
+    for number, raw in enumerate(file):
+        yield from (raw,) if number or raw.endswith(b"\n") else raw.splitlines(keepends=True)
 
 
 def _must_be_narrow(first: bytes, name: str) -> None:
