@@ -41,7 +41,7 @@ class SessionInfo(msgspec.Struct):
     incarnation: int = 0
     """Of its node."""
     temporary: str = ""
-    """The schema of its temporary tables, the first of the path, once it has some."""
+    """The schema of its temporary tables, once it has some."""
     parameters: SessionParameters | None = None
     inbox: Any = None
     """What it listens to (`session.notifications`)."""
@@ -60,6 +60,11 @@ class SessionInfo(msgspec.Struct):
     progress: IndexProgress | None = None
     """Of its CREATE INDEX CONCURRENTLY."""
     copying: CopyProgress | None = None
+
+    def search_along(self, path: tuple[str, ...]) -> None:
+        """Set the path. Temporary tables are looked for where it says `pg_temp`, else first."""
+        at = path.index("pg_temp") if "pg_temp" in path else 0
+        self.search_path = (*path[:at], self.temporary, *path[at:]) if self.temporary else path
 
 
 class VirtualColumn(msgspec.Struct, frozen=True):

@@ -199,8 +199,17 @@ def _sequence(catalog: Catalog, oid: int) -> SequenceDesc:
     return found
 
 
+def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
+    sequence, info = _sequence(context.catalog, oid), context.info
+    if info.parameters is not None and info.parameters.show("transaction_read_only") == "on":
+        temporary = context.catalog.schema(info.temporary, info.database_id)
+        if temporary is None or temporary.id != sequence.schema_id:
+            raise sql_error("25006", f"cannot execute {function}() in a read-only transaction")
+    return sequence
+
+
 def _nextval(context: CatalogContext, oid: int) -> int:
-    return _state(context).nextval(_sequence(context.catalog, oid))
+    return _state(context).nextval(_writable(context, oid, "nextval"))
 
 
 def _currval(context: CatalogContext, oid: int) -> int:
@@ -261,7 +270,7 @@ def _setval(context: CatalogContext, oid: int, value: int) -> int:
 
 
 def _setval_called(context: CatalogContext, oid: int, value: int, called: bool) -> int:
-    sequence = _sequence(context.catalog, oid)
+    sequence = _writable(context, oid, "setval")
     if not sequence.lowest <= value <= sequence.max_value:
         raise _out_of_bounds(sequence, value)
     state = _state(context)

@@ -381,7 +381,9 @@ class SelectBinder:
             strength = self.query.locking[0].strength
             raise sql_error("0A000", f"FOR {strength} is not allowed with window functions")
         before = plan
-        plan, exprs = add_sets(self.st, plan, exprs)
+        sets_last = bool(on and items) and not any(map(contains_set, exprs[len(targets) :]))
+        if not sets_last:
+            plan, exprs = add_sets(self.st, plan, exprs)
         if self.query.locking and plan is not before:
             strength = self.query.locking[0].strength
             message = f"FOR {strength} is not allowed with set-returning functions in the target list"
@@ -389,7 +391,26 @@ class SelectBinder:
         names = [t.name for t in targets]
         sorted_by = len(targets) + len(items)
         outputs, keys, on = exprs[: len(targets)], exprs[len(targets) : sorted_by], exprs[sorted_by:]
+        if sets_last and any(map(contains_set, outputs)):
+            return self._sets_of_distinct(plan, names, outputs, keys, items, on), names
         return self._output(plan, names, outputs, keys, items, on), names
+
+    def _sets_of_distinct(
+        self,
+        plan: Logical,
+        names: list[str],
+        outputs: list[Bound],
+        keys: list[Bound],
+        items: list[SortItem],
+        on: list[Bound],
+    ) -> Logical:
+        """A sorted DISTINCT ON chooses its rows before the set-returning functions that it does not look at run."""
+        plain = [expr for expr in outputs if not contains_set(expr)]
+        early = [*plan.columns, *plain]
+        plan = self._output(plan, ["early"] * len(early), early, keys, items, on)
+        computed = iter(plan.columns[len(early) - len(plain) :])
+        plan, exprs = add_sets(self.st, plan, [e if contains_set(e) else next(computed) for e in outputs])
+        return Project(tuple(self._columns(names, exprs)), plan, tuple(exprs))
 
     def _distinct_key(self, node: ast.Expr, targets: list[_Target]) -> Bound:
         """One of DISTINCT ON."""
@@ -410,12 +431,24 @@ class SelectBinder:
         keys = [self._group_key(node, targets) for node in nodes]
         for node, key in zip(nodes, keys, strict=True):
             fns.must_compare(key.type, start_of(node))
+            if sets is not None and keys.count(key) > 1:
+                self._must_name_first_output(node, key, targets)
         if any(map(contains_set, keys)):
             plan, keys, exprs = self._sets_first(plan, keys, exprs)
         # One key may be written in several ways: by number, by name, with its table.
         first = {node: keys.index(key) for node, key in zip(nodes, keys, strict=True)}
         places = None if sets is None else [[first[node] for node in held] for held in sets]
         return group(self.st, self.exprs, plan, keys, exprs, places)
+
+    def _must_name_first_output(self, node: ast.Expr, key: Bound, targets: list[_Target]) -> None:
+        """Equal keys are one here. In PostgreSQL a set may hold one of two equal outputs, and the other is NULL."""
+        if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
+            return
+        probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
+        column = output_column(node, [t.name for t in targets], probes, "GROUP BY")
+        if column is not None and any(t.expr == key for t in targets[: -1 - column.id]):
+            message = "grouping sets over two output columns with the same expression are not supported"
+            raise sql_error("0A000", message, hint="Name the two in a subquery.", position=node.pos)
 
     def _sets_first(
         self, plan: Logical, keys: list[Bound], exprs: list[Bound]

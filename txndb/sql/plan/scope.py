@@ -220,7 +220,7 @@ class Statement:
 
 def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
     """The schema in which an object of that name is created."""
-    path = info.search_path[1:] if info.temporary else info.search_path
+    path = [schema for schema in info.search_path if schema != info.temporary]
     schema = name.schema or (path[0] if path else "public")
     if schema == "public":
         return PUBLIC_SCHEMA_ID

@@ -89,8 +89,7 @@ class SessionContext:
         self.env.search_configuration = settings.get("default_text_search_config")
         self.env.similarity_threshold = float(settings.get("pg_trgm.similarity_threshold"))
         path = [p.strip().strip('"') for p in settings.get("search_path").split(",")]
-        path = [p for p in path if p and p != "$user"]
-        self.info.search_path = (self.info.temporary, *path) if self.info.temporary else tuple(path)
+        self.info.search_along(tuple(p for p in path if p and p != "$user"))
         self.info.application_name = settings.get("application_name")
         self.info.settings = settings.values
         self.env.schema = path[0] if path else ""

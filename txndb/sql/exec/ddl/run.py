@@ -161,7 +161,7 @@ async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> N
     """What CREATE SCHEMA makes in it, kind by kind, with the schema first in the search path."""
     info = c.info
     turns: dict[type, int] = {ast.CreateSequence: 0, ast.CreateView: 2, ast.CreateIndex: 3}
-    first = bool(info.temporary)
+    first = info.search_path[:1] == (info.temporary,)
     c.info = replace(info, search_path=(*info.search_path[:first], schema, *info.search_path[first:]))
     for node in sorted(elements, key=lambda one: turns.get(type(one), 1)):
         field = "table" if isinstance(node, ast.CreateIndex) else "name"

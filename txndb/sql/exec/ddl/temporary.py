@@ -37,5 +37,5 @@ async def schema_for(c: DdlContext, name: ast.Name, persistence: str) -> int:
         c.apply([found])
     if not c.info.temporary:
         c.info.temporary = schema_name
-        c.info.search_path = (schema_name, *c.info.search_path)
+        c.info.search_along(c.info.search_path)
     return found.id
