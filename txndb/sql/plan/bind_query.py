@@ -345,8 +345,7 @@ class SelectBinder:
             plan = Filter(plan.columns, plan, (condition,))
         if self.query.locking:
             if select.distinct:
-                strength = self.query.locking[0].strength
-                raise sql_error("0A000", f"FOR {strength} is not allowed with DISTINCT clause")
+                self._must_not_lock("DISTINCT clause")
             plan = self._lock(plan)
         targets = self._targets()
         if select.distinct and not select.distinct_on:
@@ -364,12 +363,8 @@ class SelectBinder:
         exprs = [t.expr for t in targets] + [i.expr for i in items] + on
         exprs += [having] if having is not None else []
         if grouped or self.exprs.for_subqueries or any(map(needs_grouping, exprs)):
-            if self.query.locking:
-                what = "GROUP BY clause" if select.group_by else "HAVING clause"
-                if not grouped:
-                    what = "aggregate functions"
-                strength = self.query.locking[0].strength
-                raise sql_error("0A000", f"FOR {strength} is not allowed with {what}")
+            what = "GROUP BY clause" if select.group_by else "HAVING clause"
+            self._must_not_lock(what if grouped else "aggregate functions")
             plan, exprs = self._group(plan, targets, exprs)
         else:
             plan = self.exprs.take_applies(plan)
@@ -377,23 +372,24 @@ class SelectBinder:
             plan = Filter(plan.columns, plan, (exprs.pop(),))
         before = plan
         plan, exprs = add_windows(self.st, plan, exprs)
-        if self.query.locking and plan is not before:
-            strength = self.query.locking[0].strength
-            raise sql_error("0A000", f"FOR {strength} is not allowed with window functions")
+        if plan is not before:
+            self._must_not_lock("window functions")
         before = plan
         sets_last = bool(on and items) and not any(map(contains_set, exprs[len(targets) :]))
         if not sets_last:
             plan, exprs = add_sets(self.st, plan, exprs)
-        if self.query.locking and plan is not before:
-            strength = self.query.locking[0].strength
-            message = f"FOR {strength} is not allowed with set-returning functions in the target list"
-            raise sql_error("0A000", message)
+        if plan is not before:
+            self._must_not_lock("set-returning functions in the target list")
         names = [t.name for t in targets]
         sorted_by = len(targets) + len(items)
         outputs, keys, on = exprs[: len(targets)], exprs[len(targets) : sorted_by], exprs[sorted_by:]
         if sets_last and any(map(contains_set, outputs)):
             return self._sets_of_distinct(plan, names, outputs, keys, items, on), names
         return self._output(plan, names, outputs, keys, items, on), names
+
+    def _must_not_lock(self, what: str) -> None:
+        if self.query.locking:
+            raise sql_error("0A000", f"FOR {self.query.locking[0].strength} is not allowed with {what}")
 
     def _sets_of_distinct(
         self,
