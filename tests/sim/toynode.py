@@ -69,6 +69,7 @@ class ToySession:
         self.status = "I"
         self.closed = False
         self._written: list[tuple[str, tuple[Any, ...]]] = []
+        self._saved = 0
         self._view: sqlite3.Connection | None = None
 
     async def execute(self, sql: str, params: Sequence[Any] = ()) -> ToyResult:
@@ -85,6 +86,11 @@ class ToySession:
                 await self._acquire()
             self.status = "T"
             return ToyResult("BEGIN", [])
+        if word == "SAVEPOINT" or sql.startswith("ROLLBACK TO"):
+            if word == "SAVEPOINT":
+                self._saved = len(self._written)
+            del self._written[self._saved :]
+            return self._run(self._view or self.db.sql, sql, params)
         if word in ("COMMIT", "ROLLBACK"):
             return self._end(word)
         if self.status == "I":
