@@ -22,20 +22,21 @@ ROW_FUNCTIONS: Final = {
 """Their argument, and whether it is an array of rows."""
 
 
-def read_value(sql_type: SqlType, text: str, ctx: EvalContext) -> Any:
-    """The SQL value of a JSON value's text."""
+def read_value(sql_type: SqlType, text: str, ctx: EvalContext, old: Any = None) -> Any:
+    """The SQL value of a JSON value's text. A row keeps the fields of `old` that the text does not have."""
     if text.strip(" \t\n\r") == "null":
         return None
     if sql_type.oid in (114, 3802):
         return text if sql_type.oid == 114 else canonical(text)
     if sql_type.category == "C" and opening(text) != '"':
         assert ctx.names is not None  # see `reads_names`
-        return populated("populate_composite", class_of(ctx.names.fields(sql_type.oid)), ctx, None, text)
+        return populated("populate_composite", class_of(ctx.names.fields(sql_type.oid)), ctx, old, text)
     element = element_of(sql_type)
     if element is not None and opening(text) != '"':
         if opening(text) != "[":
             raise sql_error("22P02", "expected JSON array")
-        return _read_array(element, text, ctx)
+        values, lengths = _read_array(element, text, ctx)
+        return values if all(lengths) else []
     return text_parser(sql_type)(json_plain(text) or "", ctx)
 
 
@@ -49,7 +50,7 @@ def populated(
     given = dict(members(text))
     fields = zip(made.names, made.types, base or [None] * len(made.names), strict=True)
     return made(
-        read_value(type_, given[field], ctx) if field in given else old for field, type_, old in fields
+        read_value(type_, given[field], ctx, old) if field in given else old for field, type_, old in fields
     )
 
 
@@ -63,11 +64,15 @@ def populated_rows(
     return [(populated(name, made, ctx, base, item),) for item in items(text)]
 
 
-def _read_array(element: SqlType, text: str, ctx: EvalContext) -> list[Any]:
+def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Any], tuple[int, ...]]:
+    """The values, and the length of each dimension."""
     found = list(items(text))
-    if found and all(opening(item) == "[" for item in found) and element.oid not in (114, 3802):
-        return [_read_array(element, item, ctx) for item in found]
-    return [read_value(element, item, ctx) for item in found]
+    if not found or any(opening(item) != "[" for item in found) or element.oid in (114, 3802):
+        return [read_value(element, item, ctx) for item in found], (len(found),)
+    parts, lengths = zip(*(_read_array(element, item, ctx) for item in found), strict=True)
+    if len(set(lengths)) > 1:
+        raise sql_error("22P02", "malformed JSON array", detail="Its inner arrays differ in length.")
+    return list(parts), (len(parts), *lengths[0])
 
 
 def row_reader(
