@@ -35,6 +35,12 @@ _OBJECTS: Final = (
     "CREATE SEQUENCE extra.s{n}; ALTER TABLE {table} ADD extra_{n} bigint DEFAULT nextval('extra.s{n}')",
     "CREATE VIEW extra.v{n} AS SELECT {column} FROM {table}; CREATE MATERIALIZED VIEW extra.m{n} AS TABLE extra.v{n}",
     "CREATE TEMPORARY TABLE extra_{n} AS SELECT {column} FROM {table}",
+    "CREATE TABLE extra.c{n} () INHERITS ({table})",
+    "ALTER TABLE {table} ADD extra_{n} bigserial; ALTER TABLE {table} ADD EXCLUDE (extra_{n} WITH =)",
+    "CREATE FUNCTION extra.f{n}(bigint) RETURNS bigint RETURN $1 + 1; "
+    "CREATE AGGREGATE extra.a{n}(*) (SFUNC = extra.f{n}, STYPE = bigint, INITCOND = '0'); "
+    "CREATE MATERIALIZED VIEW extra.m{n} AS SELECT extra.a{n}(*) FROM {table}",
+    "CREATE STATISTICS extra_{n} ON ({column} IS NULL) FROM {table}",
     "DROP SCHEMA extra CASCADE",
 )
 """Objects of the other kinds, which change nothing that a workload sees."""
