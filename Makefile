@@ -54,11 +54,11 @@ canaries: $(STAMP)
 
 fuzz: $(STAMP)
 	TXNDB_FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest -q --timeout $$((600 + 10 * $(EXAMPLES))) \
-		-m fuzz $(FUZZ_ARGS) tests
+		-o faulthandler_timeout=$$((630 + 10 * $(EXAMPLES))) -m fuzz $(FUZZ_ARGS) tests
 
 busy: $(STAMP)
 	TXNDB_BUSY_ROWS=$(ROWS) $(BIN)/python -m pytest -q -p no:randomly --timeout $$((600 + $(ROWS) / 50)) \
-		--durations=0 tests/server/test_busy_machine.py
+		-o faulthandler_timeout=$$((630 + $(ROWS) / 50)) --durations=0 tests/server/test_busy_machine.py
 
 bench: $(STAMP)
 	$(BIN)/python bench/run.py

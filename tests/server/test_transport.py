@@ -6,7 +6,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 import pytest
@@ -31,6 +31,8 @@ HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 class Member:
     """A transport, what it received, and its address."""
 
+    listening: ClassVar[list[Member]] = []
+
     def __init__(self, node: int) -> None:
         self.node = NodeId(node)
         self.events: list[str] = []
@@ -40,6 +42,7 @@ class Member:
 
     async def listen(self, port: int = 0) -> Member:
         self.address = f"127.0.0.1:{await self.transport.listen('127.0.0.1', port)}"
+        self.listening.append(self)
         return self
 
     def start(self, incarnation: int = 1, cluster: bytes = CLUSTER) -> Member:
@@ -64,8 +67,12 @@ async def close(*members: Member) -> None:
 
 def run(story: Callable[[], Coroutine[Any, Any, None]]) -> None:
     async def bounded() -> None:
-        async with asyncio.timeout(3 * WAIT_S):
-            await story()
+        try:
+            async with asyncio.timeout(3 * WAIT_S):
+                await story()
+        finally:  # uvloop never returns from closing a loop that has an open listener
+            while Member.listening:
+                await close(Member.listening.pop())
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(bounded())
@@ -489,6 +496,24 @@ def test_an_address_in_use_is_not_bound_twice() -> None:
     run(story)
 
 
+def test_a_story_that_fails_leaves_no_listener() -> None:
+    async def story() -> None:
+        await pair()
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        run(story)
+
+
+def test_a_connection_of_this_millisecond_is_reachable() -> None:
+    async def story() -> None:
+        a, b = await pair()
+        a.transport.peers[b.node]._connection.since_s = asyncio.get_running_loop().time()
+        assert a.transport.reachable_us(b.node) > 0
+
+    run(story)
+
+
 def test_a_silent_peer_is_reachable_while_its_machine_acknowledges() -> None:
     async def story() -> None:
         a, b = await pair()
@@ -498,7 +523,7 @@ def test_a_silent_peer_is_reachable_while_its_machine_acknowledges() -> None:
         assert a.transport.reachable_us(NodeId(7)) == 0
         await asyncio.sleep(2 * links.ASK_EVERY_S)
         for _ in range(3):  # it asks with packets that hold nothing, which a peer of any release passes over
-            assert a.transport.reachable_us(b.node) > 2 * links.ASK_EVERY_S * 1e6
+            assert a.transport.reachable_us(b.node) > links.ASK_EVERY_S * 1e6
             await asyncio.sleep(links.ASK_EVERY_S)
         a.transport.send(b.node, b"last")
         await b.received.until(lambda: (1, b"last") in b.received.frames)

@@ -216,7 +216,9 @@ class Peer:
         if connection.writable and now_s - connection.asked_s >= ASK_EVERY_S:
             connection.asked_s = now_s
             connection.transport.write(encode_packet([]))
-        return int((now_s - connection.since_s) * 1e6) if acknowledges(connection.transport) else 0
+        if not acknowledges(connection.transport):
+            return 0
+        return max(1, round((now_s - connection.since_s) * 1e6))  # the loop's clock counts milliseconds
 
     def set_address(self, address: str) -> None:
         """The member moved: drop the old connection and dial the new address."""
