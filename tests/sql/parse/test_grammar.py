@@ -11,7 +11,8 @@ from lark import logger
 
 from txndb.sql.parse import build, lalr
 from txndb.sql.parse import tables as kept_tables
-from txndb.sql.parse.actions import Actions
+from txndb.sql.parse.actions.index import ACTIONS
+from txndb.sql.parse.actions.reading import Reading
 from txndb.sql.parse.keywords import KEYWORDS
 from txndb.sql.parse.tokens import tokenize
 
@@ -52,7 +53,7 @@ def test_shift_reduce_conflicts_are_the_known_ones(caplog: pytest.LogCaptureFixt
 
 def test_every_rule_has_its_action_and_every_word_its_category() -> None:
     tables = lalr.load()
-    assert [r.action for r in tables.rules if r.action and not hasattr(Actions, r.action)] == []
+    assert [r.action for r in tables.rules if r.action and r.action not in ACTIONS] == []
     punctuation = {
         "CMP",
         "OP",
@@ -78,9 +79,9 @@ def test_the_shortcut_for_constants_changes_no_tree(monkeypatch: pytest.MonkeyPa
         "SELECT f(1, 'x'), a IN (1, 2), (1, 2), varchar '3', a::numeric(10, 2), extract('year' FROM b), a[1],"
         "substring('abc' FROM 1 FOR 2), trim('a', 'b'), (SELECT 1 LIMIT 5), (SELECT 2), current_time(3), row(1, NULL)"
     )
-    short = lalr.Parser(lalr.load(), Actions)
-    full = lalr.Parser(lalr.load(), Actions)
+    short = lalr.Parser(lalr.load(), ACTIONS)
+    full = lalr.Parser(lalr.load(), ACTIONS)
     monkeypatch.setattr(full, "_shortcuts", {})
     for text in sql.split(";"):
-        trees = [repr(p.parse(text, tokenize(text), Actions(text))) for p in (short, full)]
+        trees = [repr(p.parse(text, tokenize(text), Reading(text))) for p in (short, full)]
         assert trees[0] == trees[1]

@@ -8,7 +8,7 @@ can use it: PostgreSQL's 400 words need the parser's state to be told from ident
 Invariants
  1. A key word is shifted as such if the state has an action for it (and, where an identifier would do too, if what
     follows fits: `_NEEDS_NEXT`); else as IDENT or LABEL if its category allows that here.
- 2. An action is called as `action(actions, pos, *children)`: `pos` the 1-based position of the rule's first token.
+ 2. An action is called as `action(reading, pos, *children)`: `pos` the 1-based position of the rule's first token.
  3. The stacks are lists, so nesting costs no Python recursion.
  4. A rule whose action is `unsupported_…` ends the parse with its error as soon as its tokens are read.
  5. A constant that is a whole list element becomes an expression at once, without the ten reductions in between: long
@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from typing import Any, Final, Protocol
 
 from txndb.errors import InternalError
@@ -71,7 +71,7 @@ _JOINED: Final[dict[str, tuple[frozenset[str], str]]] = {
 """Words of two meanings, told apart by the next word (as PostgreSQL's base_yylex does); AS OF needs SYSTEM too."""
 
 
-class Actions(Protocol):
+class Reading(Protocol):
     lookahead: Token
 
 
@@ -79,12 +79,12 @@ Action = Callable[..., Any]
 
 
 class Parser:
-    """A parser for one grammar and one class of actions; immutable, to be shared."""
+    """A parser for one grammar and its actions; immutable, to be shared."""
 
-    def __init__(self, tables: Tables, actions: type[Actions]) -> None:
+    def __init__(self, tables: Tables, actions: Mapping[str, Action]) -> None:
         self._tables = tables
         self._rules = [
-            (rule.origin, rule.size, getattr(actions, rule.action) if rule.action else None, rule.keep)
+            (rule.origin, rule.size, actions[rule.action] if rule.action else None, rule.keep)
             for rule in tables.rules
         ]
         self._shortcuts = self._find_shortcuts()
@@ -105,11 +105,11 @@ class Parser:
                         found.setdefault(state, {})[kind] = (action, keep is None, goto["expr"])
         return found
 
-    def parse(self, sql: str, tokens: list[Token], actions: Actions) -> Any:
+    def parse(self, sql: str, tokens: list[Token], reading: Reading) -> Any:
         """The value of the start rule for one statement's tokens (the last is EOF or SEMICOLON)."""
-        return result_of(self.parse_steps(sql, tokens, actions))
+        return result_of(self.parse_steps(sql, tokens, reading))
 
-    def parse_steps(self, sql: str, tokens: list[Token], actions: Actions) -> Generator[None, None, Any]:
+    def parse_steps(self, sql: str, tokens: list[Token], reading: Reading) -> Generator[None, None, Any]:
         """`parse` in turns of STATEMENT_TURN_TOKENS."""
         tables, rules = self._tables, self._rules
         action_rows, goto_rows = tables.actions, tables.gotos
@@ -123,13 +123,13 @@ class Parser:
             if kind == "SEMICOLON":
                 kind = "EOF"
             word = kind in KEYWORDS
-            actions.lookahead = token
+            reading.lookahead = token
             if kind in _CONSTANTS and tokens[at + 1][0] in _AFTER_CONSTANT:
                 shortcut = self._shortcuts.get(states[-1], _NOTHING).get(kind)
                 if shortcut is not None:
                     action, takes_token, state = shortcut
                     start = token[2] + 1
-                    values.append(action(actions, start, token) if takes_token else action(actions, start))
+                    values.append(action(reading, start, token) if takes_token else action(reading, start))
                     starts.append(start)
                     states.append(state)
                     continue
@@ -142,7 +142,7 @@ class Parser:
                 if act is None:
                     if kind == "EOF" and state == tables.end:
                         return values[-1]
-                    self._refuse(row, starts, actions, token)
+                    self._refuse(row, starts, reading, token)
                     if kind in TYPE_OR_FUNCTION and "INTEGER" in row:
                         # PostgreSQL took it for a function's name, which needs a parenthesis
                         token = tokens[at + 1]
@@ -165,18 +165,18 @@ class Parser:
                     start = token[2] + 1
                 if keep is not None:
                     children = [children[i] if i >= 0 else None for i in keep]
-                values.append(children[0] if action is None else action(actions, start, *children))
+                values.append(children[0] if action is None else action(reading, start, *children))
                 starts.append(start)
                 states.append(goto_rows[states[-1]][origin])
         raise InternalError("the token list had no end")
 
-    def _refuse(self, row: dict[str, int], starts: list[int], actions: Actions, token: Token) -> None:
+    def _refuse(self, row: dict[str, int], starts: list[int], reading: Reading, token: Token) -> None:
         """If a refusal (`unsupported_…`) is complete here, raise it whatever follows: invariant 4."""
         for act in row.values():
             if act < 0 and self._tables.rules[~act].action.startswith("unsupported_"):
                 _origin, size, action, _keep = self._rules[~act]
                 assert action is not None
-                action(actions, starts[-size] if size else token.start + 1)
+                action(reading, starts[-size] if size else token.start + 1)
 
 
 def joined(tokens: list[Token]) -> list[Token]:

@@ -20,7 +20,8 @@ import msgspec
 from txndb import limits
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.parse import ast, lalr
-from txndb.sql.parse.actions import Actions
+from txndb.sql.parse.actions.index import ACTIONS
+from txndb.sql.parse.actions.reading import Reading
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, result_of, syntax_error, token_steps
@@ -50,7 +51,7 @@ _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
 @cache
 def _parser() -> lalr.Parser:
     """The one parser, made at its first use: about 20 ms."""
-    return lalr.Parser(lalr.load(), Actions)
+    return lalr.Parser(lalr.load(), ACTIONS)
 
 
 def parse(sql: str) -> list[ast.Statement]:
@@ -106,7 +107,7 @@ def _statement(sql: str, tokens: list[Token]) -> Generator[None, None, ast.State
     if tokens[0].kind == "CREATE":
         tokens = _with_aggregate_arguments(tokens)
     try:
-        tree = yield from _parser().parse_steps(sql, tokens, Actions(sql))
+        tree = yield from _parser().parse_steps(sql, tokens, Reading(sql))
     except SqlError as error:
         _refuse_clause(tokens, error)
         raise

@@ -1,0 +1,215 @@
+"""Parser actions for INSERT, UPDATE and DELETE."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from txndb.errors import sql_error
+from txndb.sql.parse import ast
+from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.tokens import Token
+
+
+class _Part(ast.Name, frozen=True, eq=False, kw_only=True):
+    """A column of INSERT's list of which an element or a field is given."""
+
+    target: ast.Expr
+
+
+class Source(NamedTuple):
+    """What INSERT inserts."""
+
+    columns: list[ast.Name]
+    query: ast.Query | None
+    overriding: Any = None
+
+
+class ConflictTarget(NamedTuple):
+    elements: list[ast.IndexElement]
+    where: ast.Expr | None
+    constraint: str | None
+
+
+def insert(
+    reading: Reading,
+    pos: int,
+    with_: list[ast.CommonTable] | None,
+    table: ast.Name,
+    alias: Token | None,
+    source: Source,
+    on_conflict: ast.OnConflict | None,
+    returning: list[ast.Target] | None,
+) -> ast.Insert:
+    parts = tuple(c.target if isinstance(c, _Part) else None for c in source.columns)
+    return ast.Insert(
+        table,
+        alias.value if alias else None,
+        tuple(column.name for column in source.columns),
+        tuple(column.pos for column in source.columns),
+        source.query,
+        on_conflict,
+        tuple(returning or ()),
+        tuple(with_ or ()),
+        source.overriding,
+        pos=pos,
+        parts=parts if any(parts) else (),
+    )
+
+
+def insert_source(reading: Reading, pos: int, query: ast.Query) -> Source:
+    return Source([], query)
+
+
+def insert_overriding(reading: Reading, pos: int, overriding: str, query: ast.Query) -> Source:
+    return Source([], query, overriding)
+
+
+def insert_part(
+    reading: Reading, pos: int, name: str, places: list[Callable[[ast.Expr], ast.Expr]]
+) -> ast.Name:
+    target: ast.Expr = ast.ColumnRef((name,), pos=pos)
+    for place in places:
+        target = place(target)
+    return _Part((name,), target=target, pos=pos)
+
+
+def field_place(reading: Reading, pos: int, name: str) -> Callable[[ast.Expr], ast.Expr]:
+    return lambda base: ast.FieldSelect(base, name, pos=base.pos)
+
+
+def insert_column(reading: Reading, pos: int, name: str) -> ast.Name:
+    return ast.Name((name,), pos=pos)
+
+
+def insert_columns(reading: Reading, pos: int, columns: list[ast.Name], query: ast.Query) -> Source:
+    return Source(columns, query)
+
+
+def insert_columns_overriding(
+    reading: Reading, pos: int, columns: list[ast.Name], overriding: str, query: ast.Query
+) -> Source:
+    return Source(columns, query, overriding)
+
+
+def insert_default(reading: Reading, pos: int) -> Source:
+    return Source([], None)
+
+
+def overriding(reading: Reading, pos: int, word: Token) -> str:
+    return word.kind
+
+
+def conflict_nothing(reading: Reading, pos: int, target: ConflictTarget | None) -> ast.OnConflict:
+    elements, where, constraint = target or ConflictTarget([], None, None)
+    return ast.OnConflict("NOTHING", tuple(elements), where, constraint, pos=pos)
+
+
+def conflict_update(
+    reading: Reading,
+    pos: int,
+    target: ConflictTarget | None,
+    assignments: list[ast.Assignment],
+    where: ast.Expr | None,
+) -> ast.OnConflict:
+    if target is None:
+        raise sql_error(
+            "42601",
+            "ON CONFLICT DO UPDATE requires inference specification or constraint name",
+            hint="For example, ON CONFLICT (column_name).",
+            position=pos,
+        )
+    elements, target_where, constraint = target
+    return ast.OnConflict(
+        "UPDATE", tuple(elements), target_where, constraint, tuple(assignments), where, pos=pos
+    )
+
+
+def conflict_elements(
+    reading: Reading, pos: int, elements: list[ast.IndexElement], where: ast.Expr | None
+) -> ConflictTarget:
+    return ConflictTarget(elements, where, None)
+
+
+def conflict_constraint(reading: Reading, pos: int, name: Token) -> ConflictTarget:
+    return ConflictTarget([], None, name.value)
+
+
+def update(
+    reading: Reading,
+    pos: int,
+    with_: list[ast.CommonTable] | None,
+    table: ast.Name,
+    alias: str | None,
+    assignments: list[ast.Assignment],
+    from_: list[ast.FromItem] | None,
+    where: ast.Expr | None,
+    returning: list[ast.Target] | None,
+) -> ast.Update:
+    return ast.Update(
+        table,
+        alias,
+        tuple(assignments),
+        tuple(from_ or ()),
+        where,
+        tuple(returning or ()),
+        tuple(with_ or ()),
+        pos=pos,
+    )
+
+
+def assign_one(reading: Reading, pos: int, column: Token, value: ast.Expr) -> ast.Assignment:
+    return ast.Assignment((column.value,), value, pos=pos)
+
+
+def element_place(reading: Reading, pos: int, index: ast.Expr) -> Callable[[ast.Expr], ast.Expr]:
+    return lambda base: ast.Subscript(base, index, pos=base.pos)
+
+
+def slice_place(
+    reading: Reading, pos: int, lower: ast.Expr | None, upper: ast.Expr | None
+) -> Callable[[ast.Expr], ast.Expr]:
+    return lambda base: ast.Slice(base, lower, upper, pos=base.pos)
+
+
+def assign_element(
+    reading: Reading, pos: int, column: Token, places: list[Callable[[ast.Expr], ast.Expr]], value: ast.Expr
+) -> ast.Assignment:
+    target: ast.Expr = ast.ColumnRef((column.value,), pos=pos)
+    for place in places:
+        target = place(target)
+    return ast.Assignment((column.value,), value, target=target, pos=pos)
+
+
+def assign_many(reading: Reading, pos: int, columns: list[str], value: ast.Expr) -> ast.Assignment:
+    if isinstance(value, ast.RowExpr) and len(value.items) != len(columns):
+        message = "number of columns does not match number of values"
+        raise sql_error("42601", message, position=value.pos)
+    if not isinstance(value, ast.RowExpr | ast.ScalarSubquery):
+        raise sql_error(
+            "0A000",
+            "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression",
+            position=value.pos,
+        )
+    return ast.Assignment(tuple(columns), value, True, pos=pos)
+
+
+def delete(
+    reading: Reading,
+    pos: int,
+    with_: list[ast.CommonTable] | None,
+    table: ast.Name,
+    alias: str | None,
+    using: list[ast.FromItem] | None,
+    where: ast.Expr | None,
+    returning: list[ast.Target] | None,
+) -> ast.Delete:
+    return ast.Delete(
+        table,
+        alias,
+        tuple(using or ()),
+        where,
+        tuple(returning or ()),
+        tuple(with_ or ()),
+        pos=pos,
+    )

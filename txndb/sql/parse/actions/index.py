@@ -1,0 +1,72 @@
+"""All actions by the name that the grammar has for them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+from txndb.sql.parse.actions import (
+    alter,
+    calls,
+    changes,
+    copying,
+    cursors,
+    extras,
+    families,
+    indexes,
+    joins,
+    maintenance,
+    merge,
+    objects,
+    operators,
+    primaries,
+    queries,
+    routines,
+    settings,
+    tables,
+    transactions,
+    triggers,
+    typenames,
+    usertypes,
+    views,
+    words,
+)
+
+
+def _by_name(*subjects: ModuleType) -> dict[str, Callable[..., Any]]:
+    found: dict[str, Callable[..., Any]] = {}
+    for subject in subjects:
+        for name, value in vars(subject).items():
+            if isinstance(value, FunctionType) and value.__module__ == subject.__name__ and name[0] != "_":
+                assert name not in found, f"two actions are called {name}"
+                found[name] = value
+    return found
+
+
+ACTIONS: Final = _by_name(
+    alter,
+    calls,
+    changes,
+    copying,
+    cursors,
+    extras,
+    families,
+    indexes,
+    joins,
+    maintenance,
+    merge,
+    objects,
+    operators,
+    primaries,
+    queries,
+    routines,
+    settings,
+    tables,
+    transactions,
+    triggers,
+    typenames,
+    usertypes,
+    views,
+    words,
+)

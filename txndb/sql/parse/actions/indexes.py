@@ -1,0 +1,106 @@
+"""Parser actions for CREATE INDEX and CREATE DATABASE."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from txndb.sql.parse import ast
+from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.tokens import Token
+
+
+class IndexName(NamedTuple):
+    name: str
+    if_not_exists: bool
+
+
+def create_index(
+    reading: Reading,
+    pos: int,
+    unique: bool | None,
+    concurrently: bool | None,
+    name: IndexName | None,
+    table: ast.Name,
+    method: str | None,
+    elements: list[ast.IndexElement],
+    include: list[str] | None,
+    nulls_distinct: bool | None,
+    _with: None,
+    _space: None,
+    where: ast.Expr | None,
+) -> ast.CreateIndex:
+    return ast.CreateIndex(
+        table,
+        tuple(elements),
+        name.name if name else None,
+        bool(unique),
+        bool(concurrently),
+        name is not None and name.if_not_exists,
+        method or "btree",
+        tuple(include or ()),
+        where,
+        nulls_distinct is not False,
+        pos=pos,
+    )
+
+
+def index_name(reading: Reading, pos: int, name: Token) -> IndexName:
+    return IndexName(name.value, False)
+
+
+def index_name_if(reading: Reading, pos: int, _if: bool, name: Token) -> IndexName:
+    return IndexName(name.value, True)
+
+
+def index_element(
+    reading: Reading,
+    pos: int,
+    expr: ast.Expr,
+    collation: ast.Name | None,
+    opclass: list[str] | None,
+    down: Any,
+    nulls: Any,
+) -> ast.IndexElement:
+    if collation is not None:
+        expr = ast.Collate(expr, collation, pos=pos)
+    return ast.IndexElement(expr, bool(down), nulls, opclass[-1] if opclass else "", pos=pos)
+
+
+def index_column(reading: Reading, pos: int, parts: list[str]) -> ast.Expr:
+    return ast.ColumnRef(tuple(parts), pos=pos)
+
+
+def reindex(reading: Reading, pos: int, kind: str, concurrently: bool | None, name: ast.Name) -> ast.Reindex:
+    return ast.Reindex(kind, name, bool(concurrently), pos=pos)
+
+
+def database_setting(reading: Reading, pos: int, database: str, change: Any) -> ast.AlterSettings:
+    return ast.AlterSettings(database, None, change, pos=pos)
+
+
+def role_setting(
+    reading: Reading, pos: int, _noun: None, role: str, database: str | None, change: Any
+) -> ast.AlterSettings:
+    return ast.AlterSettings(database, role, change, pos=pos)
+
+
+def create_database(
+    reading: Reading,
+    pos: int,
+    if_not_exists: bool | None,
+    name: Token,
+    options: list[ast.StorageParameter] | None,
+) -> ast.CreateDatabase:
+    return ast.CreateDatabase(name.value, tuple(options or ()), bool(if_not_exists), pos=pos)
+
+
+def database_option(reading: Reading, pos: int, name: str, value: str) -> ast.StorageParameter:
+    return ast.StorageParameter(name, value, pos=pos)
+
+
+def word_tablespace(reading: Reading, pos: int) -> str:
+    return "tablespace"
+
+
+def word_encoding(reading: Reading, pos: int) -> str:
+    return "encoding"

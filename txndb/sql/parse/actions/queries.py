@@ -1,0 +1,294 @@
+"""Parser actions for SELECT, VALUES, WITH and set operations."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.parse import ast
+from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.tokens import Token
+
+
+class Tail(NamedTuple):
+    """One clause after a query's body: ORDER, LIMIT, OFFSET, FETCH or LOCK."""
+
+    clause: str
+    pos: int
+    value: Any
+    with_ties: bool = False
+
+
+Row = list[ast.Expr]
+
+
+def query_plain(reading: Reading, pos: int, body: ast.QueryBody) -> ast.Query:
+    return ast.Query(body, pos=pos)
+
+
+def query_with(reading: Reading, pos: int, with_: list[ast.CommonTable], body: ast.QueryBody) -> ast.Query:
+    return query_with_tail(reading, pos, with_, body, [])
+
+
+def query_tail(reading: Reading, pos: int, body: ast.QueryBody, tails: list[Tail]) -> ast.Query:
+    return query_with_tail(reading, pos, None, body, tails)
+
+
+def query_with_tail(
+    reading: Reading, pos: int, with_: list[ast.CommonTable] | None, body: ast.QueryBody, tails: list[Tail]
+) -> ast.Query:
+    order_by: tuple[ast.SortKey, ...] = ()
+    limit: ast.Expr | None = None
+    offset: ast.Expr | None = None
+    with_ties = False
+    locking: list[ast.Locking] = []
+    seen: list[str] = []
+    for tail in tails:
+        clause = "LIMIT" if tail.clause == "FETCH" else tail.clause
+        if clause == "ORDER" and seen:
+            raise reading.fail(tail.pos)
+        if clause in seen and clause != "LOCK":
+            raise sql_error("42601", f"multiple {clause} clauses not allowed", position=tail.pos)
+        seen.append(clause)
+        if clause == "ORDER":
+            order_by = tail.value
+        elif clause == "LIMIT":
+            limit, with_ties = tail.value, tail.with_ties
+        elif clause == "OFFSET":
+            offset = tail.value
+        else:
+            locking.append(tail.value)
+    if with_ties and not order_by:
+        raise sql_error("42601", "WITH TIES cannot be specified without ORDER BY clause")
+    ctes = tuple(with_ or ())
+    return ast.Query(body, ctes, order_by, limit, offset, with_ties, tuple(locking), pos=pos)
+
+
+def set_distinct(reading: Reading, pos: int) -> bool:
+    return False
+
+
+def set_all(reading: Reading, pos: int) -> bool:
+    return True
+
+
+def union_op(reading: Reading, pos: int, word: Token) -> Token:
+    return word
+
+
+def intersect(
+    reading: Reading, pos: int, left: ast.QueryBody, all_: bool, right: ast.QueryBody
+) -> ast.SetOperation:
+    return ast.SetOperation("INTERSECT", all_, left, right, pos=pos)
+
+
+def set_operation(
+    reading: Reading, pos: int, left: ast.QueryBody, word: Token, all_: bool, right: ast.QueryBody
+) -> ast.SetOperation:
+    op = "UNION" if word.kind == "UNION" else "EXCEPT"
+    return ast.SetOperation("UNION" if op == "UNION" else "EXCEPT", all_, left, right, pos=pos)
+
+
+def with_clause(
+    reading: Reading, pos: int, recursive: Token | None, tables: list[ast.CommonTable]
+) -> list[ast.CommonTable]:
+    if recursive is not None:
+        tables = [msgspec.structs.replace(table, recursive=True) for table in tables]
+    return tables
+
+
+def common_table(
+    reading: Reading,
+    pos: int,
+    name: Token,
+    columns: list[str] | None,
+    materialized: bool | None,
+    query: Any,
+    search: ast.Search | None,
+    cycle: ast.Cycle | None,
+) -> ast.CommonTable:
+    return ast.CommonTable(
+        name.value, tuple(columns or ()), query, materialized, False, search, cycle, pos=pos
+    )
+
+
+def search_clause(reading: Reading, pos: int, order: Token, by: list[str], column: str) -> ast.Search:
+    if order.value not in ("depth", "breadth"):
+        raise reading.fail(order.start + 1)
+    return ast.Search(order.value == "depth", tuple(by), column, pos=pos)
+
+
+def cycle_clause(
+    reading: Reading,
+    pos: int,
+    by: list[str],
+    mark: str,
+    marked: ast.Expr | None,
+    unmarked: ast.Expr | None,
+    path: str,
+) -> ast.Cycle:
+    marked, unmarked = marked or ast.Literal("boolean", True), unmarked or ast.Literal("boolean", False)
+    return ast.Cycle(tuple(by), mark, marked, unmarked, path, pos=pos)
+
+
+def tail_order(reading: Reading, pos: int, keys: list[ast.SortKey]) -> Tail:
+    return Tail("ORDER", pos, tuple(keys))
+
+
+def tail_limit(reading: Reading, pos: int, count: ast.Expr | None) -> Tail:
+    return Tail("LIMIT", pos, count)
+
+
+def tail_offset(reading: Reading, pos: int, count: ast.Expr, _word: None) -> Tail:
+    return Tail("OFFSET", pos, count)
+
+
+def tail_fetch(
+    reading: Reading, pos: int, _first: None, count: ast.Expr | None, _rows: None, ties: bool
+) -> Tail:
+    return Tail("FETCH", pos, count or ast.Literal("integer", 1, pos=pos), ties)
+
+
+def tail_lock(reading: Reading, pos: int, strength: Any, of: list[ast.Name] | None, wait: Any) -> Tail:
+    return Tail("LOCK", pos, ast.Locking(strength, tuple(of or ()), wait or "BLOCK", pos=pos))
+
+
+def row_word(reading: Reading, pos: int) -> None:
+    return None
+
+
+def first_word(reading: Reading, pos: int) -> None:
+    return None
+
+
+def lock_update(reading: Reading, pos: int) -> str:
+    return "UPDATE"
+
+
+def lock_no_key_update(reading: Reading, pos: int) -> str:
+    return "NO KEY UPDATE"
+
+
+def lock_share(reading: Reading, pos: int) -> str:
+    return "SHARE"
+
+
+def lock_key_share(reading: Reading, pos: int) -> str:
+    return "KEY SHARE"
+
+
+def lock_nowait(reading: Reading, pos: int) -> str:
+    return "NOWAIT"
+
+
+def lock_skip(reading: Reading, pos: int) -> str:
+    return "SKIP LOCKED"
+
+
+def sort_key(reading: Reading, pos: int, expr: ast.Expr, descending: bool | None, nulls: Any) -> ast.SortKey:
+    return ast.SortKey(expr, bool(descending), nulls, pos=pos)
+
+
+def sort_using(reading: Reading, pos: int, op: Token) -> bool:
+    if op.value not in ("<", ">"):
+        raise sql_error("42809", f"operator {op.value} is not a valid ordering operator", position=pos)
+    return op.value == ">"
+
+
+def nulls_first(reading: Reading, pos: int) -> str:
+    return "FIRST"
+
+
+def nulls_last(reading: Reading, pos: int) -> str:
+    return "LAST"
+
+
+def select(
+    reading: Reading,
+    pos: int,
+    distinct: list[ast.Expr] | None,
+    targets: list[ast.Target] | None,
+    into: ast.Into | None,
+    from_: list[ast.FromItem] | None,
+    as_of: ast.Expr | None,
+    where: ast.Expr | None,
+    group_by: list[ast.Expr] | None,
+    having: ast.Expr | None,
+    windows: list[ast.NamedWindow] | None,
+) -> ast.Select:
+    return ast.Select(
+        tuple(targets or ()),
+        tuple(from_ or ()),
+        where,
+        tuple(group_by or ()),
+        having,
+        distinct is not None,
+        tuple(distinct or ()),
+        as_of,
+        tuple(windows or ()),
+        into,
+        pos=pos,
+    )
+
+
+def into(reading: Reading, pos: int, persistence: Any, name: ast.Name) -> ast.Into:
+    return ast.Into(name, persistence or "PERMANENT", pos=pos)
+
+
+def distinct_plain(reading: Reading, pos: int) -> Row:
+    return []
+
+
+def distinct_on(reading: Reading, pos: int, keys: Row) -> Row:
+    return keys
+
+
+def target_plain(reading: Reading, pos: int, expr: ast.Expr) -> ast.Target:
+    return ast.Target(expr, pos=pos)
+
+
+def target_alias(reading: Reading, pos: int, expr: ast.Expr, alias: Token) -> ast.Target:
+    return ast.Target(expr, alias.value, pos=pos)
+
+
+def target_star(reading: Reading, pos: int) -> ast.Target:
+    return ast.Target(ast.Star(pos=pos), pos=pos)
+
+
+def group_by(reading: Reading, pos: int, items: Row) -> Row:
+    return items
+
+
+def group_by_distinct(reading: Reading, pos: int, items: Row) -> Row:
+    return [ast.GroupingSet("DISTINCT", (), pos=pos), *items]
+
+
+def group_rollup(reading: Reading, pos: int, items: Row) -> ast.Expr:
+    return ast.GroupingSet("ROLLUP", tuple(items), pos=pos)
+
+
+def group_cube(reading: Reading, pos: int, items: Row) -> ast.Expr:
+    return ast.GroupingSet("CUBE", tuple(items), pos=pos)
+
+
+def group_sets(reading: Reading, pos: int, items: Row) -> ast.Expr:
+    return ast.GroupingSet("SETS", tuple(items), pos=pos)
+
+
+def group_nothing(reading: Reading, pos: int) -> ast.Expr:
+    return ast.GroupingSet("SETS", (ast.RowExpr((), pos=pos),), pos=pos)
+
+
+def values(reading: Reading, pos: int, rows: list[Row]) -> ast.Values:
+    width = len(rows[0])
+    for row in rows:
+        if len(row) != width:
+            where = row[0].pos
+            raise sql_error("42601", "VALUES lists must all be the same length", position=where)
+    return ast.Values(tuple(tuple(row) for row in rows), pos=pos)
+
+
+def table_command(reading: Reading, pos: int, name: ast.Name) -> ast.Select:
+    return ast.Select((ast.Target(ast.Star(pos=pos), pos=pos),), (ast.TableRef(name, pos=name.pos),), pos=pos)

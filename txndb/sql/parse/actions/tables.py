@@ -1,0 +1,395 @@
+"""Parser actions for CREATE TABLE."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.parse import ast
+from txndb.sql.parse.actions.objects import sequence_definition
+from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.familytree import PartitionBy
+from txndb.sql.parse.tokens import Token
+
+_LIKE_PARTS: Final = frozenset(
+    (
+        "COMMENTS",
+        "COMPRESSION",
+        "CONSTRAINTS",
+        "DEFAULTS",
+        "GENERATED",
+        "IDENTITY",
+        "INDEXES",
+        "STATISTICS",
+        "STORAGE",
+    )
+)
+
+
+class TableOption(NamedTuple):
+    parameters: list[ast.StorageParameter]
+    tablespace: str | None = None
+    on_commit: Any = ""
+    pos: int = 0
+    parents: tuple[ast.Name, ...] = ()
+    partition_by: PartitionBy | None = None
+
+
+class Collation(NamedTuple):
+    """COLLATE among a column's constraints."""
+
+    name: ast.Name
+
+
+class Effect(NamedTuple):
+    """Of ON DELETE and ON UPDATE, with the columns it concerns; or a kind of MATCH."""
+
+    name: str
+    columns: tuple[str, ...]
+    pos: int
+
+
+class Attribute(NamedTuple):
+    """What follows a constraint: DEFERRABLE, NOT VALID and their like."""
+
+    name: str
+    pos: int
+
+
+_KINDS: Final[dict[type, str]] = {
+    ast.Check: "CHECK",
+    ast.Unique: "UNIQUE",
+    ast.Exclude: "EXCLUDE",
+    ast.PrimaryKey: "PRIMARY KEY",
+    ast.ForeignKey: "FOREIGN KEY",
+}
+
+
+def deferral_of(attributes: list[Attribute]) -> ast.Deferral:
+    """What they say together of when a constraint is checked; 42601 where they contradict each other."""
+    names = {attribute.name for attribute in attributes}
+    if names >= {"DEFERRABLE", "NOT DEFERRABLE"} or names >= {"DEFERRED", "IMMEDIATE"}:
+        raise sql_error("42601", "conflicting constraint properties", position=attributes[-1].pos)
+    if names >= {"DEFERRED", "NOT DEFERRABLE"}:
+        message = "constraint declared INITIALLY DEFERRED must be DEFERRABLE"
+        raise sql_error("42601", message, position=attributes[-1].pos)
+    return "DEFERRED" if "DEFERRED" in names else "IMMEDIATE" if "DEFERRABLE" in names else ""
+
+
+def _with_attributes(constraint: ast.Constraint, attributes: list[Attribute]) -> ast.Constraint:
+    """The constraint as they make it; 0A000 for what its kind cannot be."""
+    changes: dict[str, object] = {}
+    kind = _KINDS.get(type(constraint), "NOT NULL")
+    deferral = deferral_of(attributes)
+    for attribute in attributes:
+        field = "valid" if attribute.name == "NOT VALID" else "deferral"
+        if not hasattr(constraint, field) and (attribute.name == "NOT VALID" or deferral):
+            message = (
+                f"{kind} constraints cannot be marked {attribute.name.replace('DEFERRED', 'DEFERRABLE')}"
+            )
+            raise sql_error("0A000", message)
+        if hasattr(constraint, field):
+            changes[field] = False if field == "valid" else deferral
+    return msgspec.structs.replace(constraint, **changes) if changes else constraint
+
+
+def _constraints(items: list[Any]) -> tuple[ast.Constraint, ...]:
+    """A column's constraints, each with the attributes that follow it."""
+    made: list[ast.Constraint] = []
+    given: list[list[Attribute]] = []
+    for item in items:
+        if isinstance(item, ast.Constraint):
+            made.append(item)
+            given.append([])
+        elif isinstance(item, Attribute):
+            if not made or not hasattr(made[-1], "deferral"):
+                name = item.name if "DEFERRABLE" in item.name else f"INITIALLY {item.name}"
+                raise sql_error("42601", f"misplaced {name} clause", position=item.pos)
+            given[-1].append(item)
+    return tuple(map(_with_attributes, made, given))
+
+
+def create_table(
+    reading: Reading,
+    pos: int,
+    persistence: Any,
+    if_not_exists: bool | None,
+    name: ast.Name,
+    elements: list[ast.ColumnDef | ast.LikeTable | list[ast.Constraint]] | None,
+    options: list[TableOption],
+) -> ast.CreateTable:
+    columns = tuple(e for e in elements or () if isinstance(e, ast.ColumnDef))
+    likes = tuple(
+        msgspec.structs.replace(e, place=sum(isinstance(b, ast.ColumnDef) for b in (elements or ())[:at]))
+        for at, e in enumerate(elements or ())
+        if isinstance(e, ast.LikeTable)
+    )
+    constraints = tuple(c for e in elements or () if isinstance(e, list) for c in e)
+    return ast.CreateTable(
+        name,
+        columns,
+        constraints,
+        bool(if_not_exists),
+        persistence or "PERMANENT",
+        tuple(p for o in options for p in o.parameters),
+        next((o.tablespace for o in options if o.tablespace), None),
+        likes,
+        next((o.on_commit for o in options if o.on_commit), ""),
+        tuple(name for o in options for name in o.parents),
+        next((o.partition_by for o in options if o.partition_by), None),
+        pos=pos,
+    )
+
+
+def unlogged(reading: Reading, pos: int) -> str:
+    return "UNLOGGED"
+
+
+def temp_word(reading: Reading, pos: int) -> None:
+    return None
+
+
+def temporary(reading: Reading, pos: int, _word: None) -> str:
+    return "TEMPORARY"
+
+
+def option_with(reading: Reading, pos: int, parameters: list[ast.StorageParameter]) -> TableOption:
+    return TableOption(parameters)
+
+
+def option_ignored(reading: Reading, pos: int, *_: object) -> TableOption:
+    return TableOption([])
+
+
+def option_on_commit(reading: Reading, pos: int, act: str) -> TableOption:
+    return TableOption([], on_commit=act, pos=pos)
+
+
+def on_commit_drop(reading: Reading, pos: int) -> str:
+    return "DROP"
+
+
+def on_commit_delete(reading: Reading, pos: int) -> str:
+    return "DELETE ROWS"
+
+
+def on_commit_preserve(reading: Reading, pos: int) -> str:
+    return "PRESERVE ROWS"
+
+
+def option_tablespace(reading: Reading, pos: int, name: Token) -> TableOption:
+    return TableOption([], name.value)
+
+
+def storage_parameter(reading: Reading, pos: int, name: list[str], value: str | None) -> ast.StorageParameter:
+    return ast.StorageParameter(".".join(name), value, pos=pos)
+
+
+def column_def(
+    reading: Reading, pos: int, name: Token, type_: ast.TypeName, items: list[Any] | None
+) -> ast.ColumnDef:
+    collations = [i.name for i in items or () if isinstance(i, Collation)]
+    constraints = _constraints(items or [])
+    if len(collations) > 1:
+        raise sql_error("42601", "multiple COLLATE clauses not allowed", position=collations[1].pos)
+    return ast.ColumnDef(name.value, type_, constraints, collations[0] if collations else None, pos=pos)
+
+
+def column_collate(reading: Reading, pos: int, name: ast.Name) -> Collation:
+    return Collation(msgspec.structs.replace(name, pos=pos))
+
+
+def named_constraint(reading: Reading, pos: int, name: Token, constraint: ast.Constraint) -> ast.Constraint:
+    return msgspec.structs.replace(constraint, name=name.value, pos=pos)
+
+
+def not_null(reading: Reading, pos: int) -> ast.Constraint:
+    return ast.NotNull(None, pos=pos)
+
+
+def null_allowed(reading: Reading, pos: int) -> ast.Constraint:
+    return ast.NotNull(None, True, pos=pos)
+
+
+def default_value(reading: Reading, pos: int, expr: ast.Expr) -> ast.Constraint:
+    return ast.DefaultValue(None, expr, pos=pos)
+
+
+def column_unique(reading: Reading, pos: int, distinct: bool | None, _with: None) -> ast.Constraint:
+    return ast.Unique(None, nulls_distinct=distinct is not False, pos=pos)
+
+
+def column_primary(reading: Reading, pos: int, _with: None) -> ast.Constraint:
+    return ast.PrimaryKey(None, pos=pos)
+
+
+def check(
+    reading: Reading, pos: int, opening: Token, expr: ast.Expr, closing: Token, alone: bool | None
+) -> ast.Constraint:
+    return ast.Check(
+        None, expr, reading.sql[opening.end : closing.start].strip(), no_inherit=bool(alone), pos=pos
+    )
+
+
+def column_references(
+    reading: Reading,
+    pos: int,
+    table: ast.Name,
+    referenced: list[str] | None,
+    match: Effect | None,
+    actions: list[Any] | None,
+) -> ast.Constraint:
+    return foreign_key(reading, pos, [], table, referenced, match, actions)
+
+
+def foreign_key(
+    reading: Reading,
+    pos: int,
+    columns: list[str],
+    table: ast.Name,
+    referenced: list[str] | None,
+    match: Effect | None,
+    actions: list[tuple[str, Effect]] | None,
+) -> ast.Constraint:
+    chosen = dict(actions or ())
+    if len(chosen) < len(actions or ()):
+        raise sql_error("42601", "ON DELETE or ON UPDATE is there twice", position=pos)
+    deleted, updated = chosen.get("DELETE"), chosen.get("UPDATE")
+    if updated is not None and updated.columns:
+        message = f"a column list with {updated.name} is only supported for ON DELETE actions"
+        raise sql_error("0A000", message, position=updated.pos)
+    if match is not None and match.name == "PARTIAL":
+        raise sql_error("0A000", "MATCH PARTIAL not yet implemented", position=match.pos)
+    return ast.ForeignKey(
+        None,
+        tuple(columns),
+        table,
+        tuple(referenced or ()),
+        deleted and deleted.name,
+        updated and updated.name,
+        match.name if match is not None else "SIMPLE",
+        deleted.columns if deleted is not None else (),
+        pos=pos,
+    )
+
+
+def match_kind(reading: Reading, pos: int, word: Token) -> Effect:
+    return Effect(word.kind, (), pos)
+
+
+def reference_match(reading: Reading, pos: int, kind: Effect) -> Effect:
+    return kind._replace(pos=pos)
+
+
+def reference_delete(reading: Reading, pos: int, effect: Effect) -> tuple[str, Effect]:
+    return ("DELETE", effect)
+
+
+def reference_update(reading: Reading, pos: int, effect: Effect) -> tuple[str, Effect]:
+    return ("UPDATE", effect._replace(pos=pos))
+
+
+def effect_no_action(reading: Reading, pos: int) -> Effect:
+    return Effect("NO ACTION", (), pos)
+
+
+def effect_restrict(reading: Reading, pos: int) -> Effect:
+    return Effect("RESTRICT", (), pos)
+
+
+def effect_cascade(reading: Reading, pos: int) -> Effect:
+    return Effect("CASCADE", (), pos)
+
+
+def effect_set_null(reading: Reading, pos: int, columns: list[str] | None) -> Effect:
+    return Effect("SET NULL", tuple(columns or ()), pos)
+
+
+def effect_set_default(reading: Reading, pos: int, columns: list[str] | None) -> Effect:
+    return Effect("SET DEFAULT", tuple(columns or ()), pos)
+
+
+def identity(
+    reading: Reading, pos: int, always: bool, options: list[dict[str, Any]] | None
+) -> ast.Constraint:
+    return ast.Generated(
+        None, always, None, sequence_definition(reading, pos, options) if options else None, pos=pos
+    )
+
+
+def generated(reading: Reading, pos: int, always: bool, expr: ast.Expr) -> ast.Constraint:
+    if not always:
+        raise sql_error("42601", "for a generated column, GENERATED ALWAYS must be specified", position=pos)
+    return ast.Generated(None, True, expr, pos=pos)
+
+
+def attribute_deferrable(reading: Reading, pos: int) -> Attribute:
+    return Attribute("DEFERRABLE", pos)
+
+
+def attribute_not_deferrable(reading: Reading, pos: int) -> Attribute:
+    return Attribute("NOT DEFERRABLE", pos)
+
+
+def attribute_deferred(reading: Reading, pos: int) -> Attribute:
+    return Attribute("DEFERRED", pos)
+
+
+def attribute_immediate(reading: Reading, pos: int) -> Attribute:
+    return Attribute("IMMEDIATE", pos)
+
+
+def attribute_not_valid(reading: Reading, pos: int) -> Attribute:
+    return Attribute("NOT VALID", pos)
+
+
+def named_table_constraint(
+    reading: Reading, pos: int, name: Token, constraint: ast.Constraint, attributes: list[Attribute] | None
+) -> list[ast.Constraint]:
+    return [_with_attributes(named_constraint(reading, pos, name, constraint), attributes or [])]
+
+
+def plain_table_constraint(
+    reading: Reading, pos: int, constraint: ast.Constraint, attributes: list[Attribute] | None
+) -> list[ast.Constraint]:
+    return [_with_attributes(constraint, attributes or [])]
+
+
+def like_part(reading: Reading, pos: int, word: Token) -> str:
+    return word.kind
+
+
+def like_option(reading: Reading, pos: int, word: Token, part: str) -> tuple[bool, str]:
+    return word.kind == "INCLUDING", part
+
+
+def like_table(
+    reading: Reading, pos: int, table: ast.Name, options: list[tuple[bool, str]] | None
+) -> ast.LikeTable:
+    including: set[str] = set()
+    for wanted, part in options or ():
+        parts = _LIKE_PARTS if part == "ALL" else {part}
+        including = including | parts if wanted else including - parts
+    return ast.LikeTable(table, frozenset(including), pos=pos)
+
+
+def table_primary_key(
+    reading: Reading, pos: int, columns: list[str], _with: None, _space: None
+) -> ast.Constraint:
+    return ast.PrimaryKey(None, tuple(columns), pos=pos)
+
+
+def table_unique(
+    reading: Reading, pos: int, distinct: bool | None, columns: list[str], _with: None, _space: None
+) -> ast.Constraint:
+    return ast.Unique(None, tuple(columns), distinct is not False, pos=pos)
+
+
+def table_primary_index(reading: Reading, pos: int, index: Token) -> ast.Constraint:
+    return ast.PrimaryKey(None, (), index.value, pos=pos)
+
+
+def table_unique_index(reading: Reading, pos: int, index: Token) -> ast.Constraint:
+    return ast.Unique(None, (), True, index.value, pos=pos)

@@ -1,0 +1,118 @@
+"""Parser actions for triggers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NoReturn
+
+from txndb.errors import sql_error
+from txndb.sql.parse import ast
+from txndb.sql.parse.actions.reading import Reading, unsupported
+from txndb.sql.parse.actions.tables import Attribute, deferral_of
+from txndb.sql.parse.routinetree import (
+    AlterTrigger,
+    CreateTrigger,
+    DropTrigger,
+    EnableTrigger,
+)
+from txndb.sql.parse.tokens import Token
+
+_STATES: Final = {"ENABLE": "O", "DISABLE": "D", "ALWAYS": "A", "REPLICA": "R"}
+
+
+def trigger_head(
+    reading: Reading,
+    pos: int,
+    or_replace: bool | None,
+    constraint: Token | None,
+    name: str,
+    timing: str,
+    events: list[tuple[str, list[str]]],
+    table: ast.Name,
+) -> Callable[..., CreateTrigger]:
+    columns = dict(events)
+    if len(columns) < len(events):
+        raise sql_error("42601", "duplicate trigger events specified", position=pos)
+    return partial(
+        CreateTrigger,
+        name=name,
+        table=table,
+        timing=timing,
+        events=tuple(columns),
+        columns=tuple(columns.get("UPDATE", ())),
+        or_replace=bool(or_replace),
+        constraint=constraint is not None,
+    )
+
+
+def unsupported_trigger_from(reading: Reading, pos: int, *_: object) -> NoReturn:
+    unsupported("FROM of a constraint trigger is", pos)
+
+
+def trigger_event(
+    reading: Reading, pos: int, word: Token, columns: list[str] | None = None
+) -> tuple[str, list[str]]:
+    return word.kind, columns or []
+
+
+def transition(reading: Reading, pos: int, side: str, name: str) -> tuple[str, str]:
+    if side not in ("old", "new"):
+        raise sql_error("42601", f'syntax error at or near "{side}"', position=pos)
+    return side, name
+
+
+def trigger_when(
+    reading: Reading, pos: int, opening: Token, condition: ast.Expr, closing: Token
+) -> ast.Check:
+    return ast.Check(None, condition, reading.sql[opening.end : closing.start], pos=pos)
+
+
+def trigger_call(
+    reading: Reading, pos: int, _kind: str, name: ast.Name, given: list[str] | None
+) -> tuple[ast.Name, tuple[str, ...]]:
+    return name, tuple(given or ())
+
+
+def create_trigger(
+    reading: Reading,
+    pos: int,
+    head: Callable[..., CreateTrigger],
+    attributes: list[Attribute],
+    transitions: list[tuple[str, str]] | None,
+    for_each_row: bool,
+    when: ast.Check | None,
+    call: tuple[ast.Name, tuple[str, ...]],
+) -> CreateTrigger:
+    made = head(
+        deferral=deferral_of(attributes),
+        transitions=tuple(transitions or ()),
+        for_each_row=for_each_row,
+        when=when,
+        function=call[0],
+        arguments=call[1],
+        pos=pos,
+    )
+    if attributes and not made.constraint:
+        raise sql_error("42601", "only constraint triggers can be deferred", position=attributes[0].pos)
+    if made.constraint and (made.timing != "AFTER" or not for_each_row or transitions):
+        raise sql_error("42601", "a constraint trigger fires AFTER and FOR EACH ROW", position=pos)
+    return made
+
+
+def drop_trigger(
+    reading: Reading, pos: int, if_exists: bool | None, name: str, table: ast.Name, _cascade: bool | None
+) -> DropTrigger:
+    return DropTrigger(name, table, bool(if_exists), pos=pos)
+
+
+def rename_trigger(reading: Reading, pos: int, name: str, table: ast.Name, new: str) -> AlterTrigger:
+    return AlterTrigger(name, table, new, pos=pos)
+
+
+def comment_trigger(reading: Reading, pos: int, name: str, table: ast.Name, text: str | None) -> AlterTrigger:
+    return AlterTrigger(name, table, comment=text or "", pos=pos)
+
+
+def enable_trigger(reading: Reading, pos: int, state: str, name: str | None) -> EnableTrigger:
+    return EnableTrigger(name, _STATES[state], pos=pos)

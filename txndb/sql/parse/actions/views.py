@@ -1,0 +1,75 @@
+"""Parser actions for changes of views."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.sql.parse import ast
+from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.routinetree import (
+    AlterView,
+    SetViewOptions,
+)
+from txndb.sql.parse.tokens import Token
+
+
+def _pairs(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str], ...]:
+    return tuple((option.name, option.value or "true") for option in options or ())
+
+
+def view_head(
+    reading: Reading,
+    pos: int,
+    or_replace: bool | None,
+    persistence: Any,
+    name: ast.Name,
+    columns: list[str] | None,
+    options: list[ast.StorageParameter] | None,
+) -> Callable[..., ast.CreateView]:
+    return partial(
+        ast.CreateView,
+        name,
+        columns=tuple(columns or ()),
+        or_replace=bool(or_replace),
+        options=_pairs(options),
+        persistence=persistence or "PERMANENT",
+    )
+
+
+def create_view(
+    reading: Reading,
+    pos: int,
+    head: Callable[..., ast.CreateView],
+    as_: Token,
+    query: ast.Query,
+    check: ast.StorageParameter | None,
+) -> ast.CreateView:
+    end = reading.lookahead.start if check is None else check.pos - 1
+    made = head(query, reading.sql[as_.end : end], as_.end, pos=pos)
+    return made if check is None else replace(made, options=made.options + _pairs([check]))
+
+
+def check_cascaded(reading: Reading, pos: int) -> ast.StorageParameter:
+    return ast.StorageParameter("check_option", "cascaded", pos=pos)
+
+
+def check_local(reading: Reading, pos: int) -> ast.StorageParameter:
+    return ast.StorageParameter("check_option", "local", pos=pos)
+
+
+def alter_view(
+    reading: Reading, pos: int, kind: str, if_exists: bool | None, name: ast.Name, action: ast.AlterAction
+) -> AlterView:
+    if kind == "SCHEMA":
+        raise reading.fail(None)
+    return AlterView(kind, name, action, bool(if_exists), pos=pos)
+
+
+def view_options_change(
+    reading: Reading, pos: int, word: Token, options: list[ast.StorageParameter]
+) -> SetViewOptions:
+    return SetViewOptions(_pairs(options), word.kind == "RESET", pos=pos)
