@@ -20,6 +20,7 @@ from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows
 from txndb.sql.exec.ddl.garbage import collect_garbage
 from txndb.sql.exec.memory import Budget
 from txndb.sql.exec.program import program_compiler
+from txndb.sql.session.logins import Login, find_login
 from txndb.sql.session.opening import open_session
 from txndb.sql.session.services import RangeRow, SqlServices
 from txndb.sql.session.session import Session
@@ -86,6 +87,10 @@ class SqlNode:
     async def new_session(self, user: str, database: str, options: dict[str, str]) -> Session:
         """A session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
         return await open_session(self.services, user, database, options)
+
+    async def find_login(self, user: str) -> Login | None:
+        """What decides whether somebody may have a session as that role; None if there is none."""
+        return await find_login(self.services, user)
 
     @property
     def cluster_name(self) -> str:

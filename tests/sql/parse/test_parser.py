@@ -120,11 +120,7 @@ def test_syntax_errors(sql: str, message: str, position: int) -> None:
     ("sql", "message", "position"),
     [
         ("  CREATE OR REPLACE TRANSFORM f() …", "CREATE TRANSFORM is not supported yet", 3),
-        ("CREATE USER u", "CREATE USER is not supported yet", 1),
-        ("ALTER DEFAULT PRIVILEGES GRANT", "ALTER DEFAULT PRIVILEGES is not supported yet", 1),
         ("ALTER SYSTEM SET x = 1", "ALTER SYSTEM is not supported yet", 1),
-        ("DROP ROLE r", "DROP ROLE is not supported yet", 1),
-        ("REASSIGN OWNED BY a TO b", "REASSIGN is not supported yet", 1),
         ("LOAD $$ x $$", "LOAD is not supported yet", 1),
         ("LOAD t", "LOAD is not supported yet", 1),
         ("COPY t FROM '/etc/passwd'", "COPY with a file or a program on the server is not supported yet", 13),

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import count
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -29,6 +29,10 @@ DEFAULTDB_ID: Final = 100
 POSTGRES_DB_ID: Final = 101
 ROOT_ROLE_ID: Final = 10
 POSTGRES_ROLE_ID: Final = 102
+DATABASE_OWNER_ID: Final = 6171
+"""The role `pg_database_owner`."""
+PUBLIC: Final = 0
+"""In the place of a role: everybody."""
 
 ROWID: Final = "rowid"
 
@@ -37,6 +41,43 @@ def rowid_name(taken: Iterable[str]) -> str:
     """A name for the hidden key of a table whose columns are called so."""
     names = set(taken)
     return next(name for n in count() if (name := f"{ROWID}_{n}" if n else ROWID) not in names)
+
+
+class AclItem(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What one role gave another, in PostgreSQL's letters. `options`: those of the rights that it may pass on."""
+
+    grantee_id: int
+    grantor_id: int
+    rights: str
+    options: str = ""
+
+
+Acl = tuple[AclItem, ...]
+"""An object that has None instead has what its kind begins with (`rights.acls`)."""
+
+
+class DefaultAcl(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The rights on a role's new objects of one kind. Those for one schema are added to those for all (0)."""
+
+    id: int
+    role_id: int
+    schema_id: int
+    kind: str
+    acl: Acl
+
+
+class PolicyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A policy of row-level security. `using` and `check` are SQL text over the table's columns."""
+
+    id: int
+    name: str
+    command: str = "ALL"
+    permissive: bool = True
+    role_ids: tuple[int, ...] = (PUBLIC,)
+    using: str | None = None
+    check: str | None = None
+    uses: tuple[int, ...] = ()
+    comment: str = ""
 
 
 class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -67,6 +108,7 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """Of the hidden key of a restored table: lower numbers, which nodes may still hold, were given out elsewhere."""
     local: bool = True
     """False if the table has it only because a parent does."""
+    acl: Acl = ()
 
 
 INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580}
@@ -263,6 +305,12 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     """Of a partition."""
     referenced_above: bool = False
     """Of a partition: whether a foreign key refers to a table above it."""
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
+    policies: tuple[PolicyDesc, ...] = ()
+    row_security: bool = False
+    forces_row_security: bool = False
+    """Whether the policies hold for its owner too."""
 
     @property
     def index_ids(self) -> list[tuple[int, int]]:
@@ -315,6 +363,8 @@ class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequenc
     cycle: bool = False
     cache: int = 1
     comment: str = ""
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
 
     @property
     def lowest(self) -> int:
@@ -342,6 +392,8 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
     writable: tuple[int, ...] = ()
     """For the information schema: the columns that could be assigned, without a trigger, when it was made."""
     triggers: tuple[TriggerDesc, ...] = ()
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
 
 
 EXTENSIONS: Final = {
@@ -371,6 +423,11 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     comment: str = ""
     extensions: tuple[str, ...] = ()
     settings: tuple[Setting, ...] = ()
+    acl: Acl | None = None
+    default_acls: tuple[DefaultAcl, ...] = ()
+    public_owner_id: int = DATABASE_OWNER_ID
+    public_acl: Acl | None = None
+    """Of the schema `public` here, whose descriptor all databases share."""
 
 
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
@@ -382,15 +439,64 @@ class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
     database_id: int = 0
     """0: of all."""
     comment: str = ""
+    acl: Acl | None = None
+
+
+class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
+    """In a role; kept by the member."""
+
+    role_id: int
+    grantor_id: int = ROOT_ROLE_ID
+    admin: bool = False
 
 
 class RoleDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="role"):
-    """A role."""
+    """A role. The defaults are those of the two that a cluster begins with, which are stored without these fields."""
 
     id: int
     name: str
     superuser: bool = True
     settings: tuple[Setting, ...] = ()
+    login: bool = True
+    inherit: bool = True
+    createrole: bool = True
+    createdb: bool = True
+    replication: bool = True
+    bypassrls: bool = True
+    connection_limit: int = -1
+    verifier: str = ""
+    """What a password is tested by (`rights.verifiers`)."""
+    valid_until: int | None = None
+    """Of the password; a value of TIMESTAMPTZ."""
+    memberships: tuple[Membership, ...] = ()
+    comment: str = ""
+
+
+def plain_role(role_id: int, name: str, *member_of: int) -> RoleDesc:
+    """One that may do nothing by itself."""
+    powers = ("superuser", "login", "createrole", "createdb", "replication", "bypassrls")
+    none: dict[str, Any] = dict.fromkeys(powers, False)
+    return RoleDesc(role_id, name, memberships=tuple(map(Membership, member_of)), **none)
+
+
+READ_ALL_DATA_ID: Final = 6181
+WRITE_ALL_DATA_ID: Final = 6182
+READ_ALL_STATS_ID: Final = 3375
+SIGNAL_BACKEND_ID: Final = 4200
+BUILT_IN_ROLES: Final = {
+    role.id: role
+    for role in (
+        plain_role(DATABASE_OWNER_ID, "pg_database_owner"),
+        plain_role(READ_ALL_DATA_ID, "pg_read_all_data"),
+        plain_role(WRITE_ALL_DATA_ID, "pg_write_all_data"),
+        plain_role(3373, "pg_monitor", 3374, READ_ALL_STATS_ID, 3377),
+        plain_role(3374, "pg_read_all_settings"),
+        plain_role(READ_ALL_STATS_ID, "pg_read_all_stats"),
+        plain_role(3377, "pg_stat_scan_tables"),
+        plain_role(SIGNAL_BACKEND_ID, "pg_signal_backend"),
+    )
+}
+"""PostgreSQL's predefined ones, under their oids. They are not stored, and never change."""
 
 
 class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -421,6 +527,8 @@ class TypeDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="type"):
     columns: tuple[ColumnDesc, ...] = ()
     """The attributes, whose positions are never reused."""
     next_position: int = 0
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
 
     @property
     def oid(self) -> int:
@@ -483,6 +591,8 @@ class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="functio
     settings: tuple[tuple[str, str], ...] = ()
     comment: str = ""
     aggregate: AggregateDesc | None = None
+    owner_id: int = ROOT_ROLE_ID
+    acl: Acl | None = None
 
     @property
     def inputs(self) -> list[ArgumentDesc]:

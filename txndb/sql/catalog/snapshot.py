@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from txndb.sql.catalog.descriptors import (
+    BUILT_IN_ROLES,
     PUBLIC_SCHEMA_ID,
     DatabaseDesc,
     Descriptor,
@@ -23,7 +24,16 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.uses import SHARED_OBJECTS, Use, functions_named, named, relations_of, ways_to
+from txndb.sql.catalog.uses import (
+    SHARED_OBJECTS,
+    Use,
+    functions_named,
+    named,
+    powers,
+    powers_of,
+    relations_of,
+    ways_to,
+)
 from txndb.sql.types.core import USER_TYPES, name_user_type, type_owner
 
 Relation = TableDesc | SequenceDesc | ViewDesc
@@ -59,7 +69,7 @@ class Catalog:
         """A memo for values computed from this catalogue (codecs, virtual rows), dropped with it."""
         self._databases: dict[str, DatabaseDesc] = {}
         self._schemas: dict[tuple[int, str], SchemaDesc] = {}
-        self._roles: dict[str, RoleDesc] = {}
+        self._roles: dict[str, RoleDesc] = {role.name: role for role in BUILT_IN_ROLES.values()}
         self._functions: dict[tuple[int, str], list[FunctionDesc]] = {}
         self._relations: dict[tuple[int, int, str], Relation] = {}
         self._types: dict[tuple[int, int, str], TypeDesc] = {}
@@ -180,7 +190,13 @@ class Catalog:
         """Whatever has that id."""
         if self.noted is not None:
             self.noted.add(object_id)
-        return self.descriptors.get(object_id)
+        return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
+
+    def for_powers(self, object_id: int) -> Descriptor | None:
+        """A role or a database, of which only `uses.powers` is looked at."""
+        if self.noted is not None:
+            self.noted.add(powers_of(object_id))
+        return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
 
     def name_taken(self, database_id: int, schema_id: int, name: str) -> bool:
         """Whether a table, sequence or index of that name exists (they share one name space)."""
@@ -218,6 +234,16 @@ class Catalog:
             d for d in self.descriptors.values() if isinstance(d, ViewDesc) and d.database_id == database_id
         ]
 
+    def contents(self, database_id: int) -> list[SchemaDesc | Relation | TypeDesc | FunctionDesc]:
+        """All that is in a database and in no other."""
+        schemas = [schema for schema in self.schemas(database_id) if schema.database_id]
+        return [
+            *schemas,
+            *self.relations(database_id),
+            *self.types(database_id),
+            *self.functions(database_id),
+        ]
+
     def databases(self) -> list[DatabaseDesc]:
         """All databases, by id."""
         self.note((SHARED_OBJECTS,))
@@ -230,7 +256,7 @@ class Catalog:
         return [d for d in found if d.database_id in (0, database_id)]
 
     def roles(self) -> list[RoleDesc]:
-        """All roles, by id."""
+        """All stored roles, by id."""
         self.note((SHARED_OBJECTS,))
         return [d for d in self.descriptors.values() if isinstance(d, RoleDesc)]
 
@@ -267,6 +293,8 @@ def touched(before: Catalog, after: Catalog) -> frozenset[Use]:
             now = new.get(was.id)
             if now is not was and now != was:
                 found.update(ways_to(was))
+                if powers(was) != powers(now):
+                    found.add(powers_of(was.id))
                 if now is not None:
                     found.update(ways_to(now))
         for made in new.keys() - old.keys():

@@ -14,6 +14,7 @@ from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
     FunctionDesc,
+    RoleDesc,
     SchemaDesc,
     SequenceDesc,
     TableDesc,
@@ -41,6 +42,20 @@ def is_list(use: Use) -> bool:
 def named(kind: str, name: str) -> str:
     """A database, schema or role by its name."""
     return f"{kind} {name}"
+
+
+def powers_of(object_id: int) -> str:
+    """The part of a role or a database that decides on rights: a new password or setting disturbs no transaction."""
+    return f"powers {object_id}"
+
+
+def powers(found: Descriptor | None) -> object:
+    """That part."""
+    if isinstance(found, RoleDesc):
+        return found.superuser, found.inherit, found.bypassrls, found.memberships
+    if isinstance(found, DatabaseDesc):
+        return found.owner_id, found.public_owner_id, found.public_acl
+    return None
 
 
 def functions_named(database_id: int, name: str) -> str:

@@ -11,6 +11,8 @@ from typing import Any, Protocol
 
 import msgspec
 
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
+from txndb.sql.catalog.rights.authority import Authority
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.survey import CopyProgress, IndexProgress, Survey
 
@@ -60,6 +62,13 @@ class SessionInfo(msgspec.Struct):
     progress: IndexProgress | None = None
     """Of its CREATE INDEX CONCURRENTLY."""
     copying: CopyProgress | None = None
+    role_id: int = ROOT_ROLE_ID
+    """Of `user`, the current user, whose rights count."""
+    session_role_id: int = ROOT_ROLE_ID
+
+    def authority(self, catalog: Catalog) -> Authority:
+        """What the current user may."""
+        return Authority(catalog, self.database_id, self.role_id)
 
     def search_along(self, path: tuple[str, ...]) -> None:
         """Set the path. Temporary tables are looked for where it says `pg_temp`, else first."""

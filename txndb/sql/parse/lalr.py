@@ -60,6 +60,9 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
 }
 """Words that are key words only before one of these, where an identifier would fit as well."""
 
+_NAMES_BEFORE: Final = {"ADMIN": ("FROM", "COMMA"), "ROLE": ("DOT",), "SESSION": ("DOT",)}
+"""The reverse: `REVOKE admin FROM …`, `SET LOCAL session.tenant = …`."""
+
 _JOINED: Final[dict[str, tuple[frozenset[str], str]]] = {
     "NOT": (frozenset(("BETWEEN", "IN", "LIKE", "ILIKE", "SIMILAR")), "NOT_LA"),
     "NULLS": (frozenset(("FIRST", "LAST")), "NULLS_LA"),
@@ -198,6 +201,8 @@ def _kind(tokens: list[Token], at: int, row: dict[str, int]) -> str:
     if kind in row:
         needs = _NEEDS_NEXT.get(kind)
         if identifier and needs is not None and tokens[at + 1][0] not in needs:
+            return "IDENT"
+        if kind in _NAMES_BEFORE and identifier and tokens[at + 1][0] in _NAMES_BEFORE[kind]:
             return "IDENT"
         return kind
     if kind in RESERVED or kind in TYPE_OR_FUNCTION:

@@ -17,15 +17,6 @@ class CreateSchema(Statement, frozen=True, eq=False):
     elements: tuple[Statement, ...] = ()
 
 
-class Grant(Statement, frozen=True, eq=False):
-    """GRANT, or REVOKE. `roles`: all that are named, "" for the own one; `kind` "": of a role."""
-
-    gives: bool
-    roles: tuple[str, ...]
-    kind: str = ""
-    names: tuple[Name, ...] = ()
-
-
 class CreateExtension(Statement, frozen=True, eq=False):
     name: str
     if_not_exists: bool = False

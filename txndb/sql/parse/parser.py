@@ -26,14 +26,16 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, result_of, syntax_error, token_steps
 
-_UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load reassign security""")
+_UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load security""")
 _SUPPORTED_OBJECTS: Final = {
     "create": words(
         "table index unique unlogged temp temporary local global database schema view sequence materialized type domain"
-        " extension"
+        " extension role user group policy"
     ),
-    "drop": words("table index database sequence schema view materialized type domain extension"),
-    "alter": words("role user table index sequence schema view materialized type"),
+    "drop": words(
+        "table index database sequence schema view materialized type domain extension role user group policy owned"
+    ),
+    "alter": words("role user group policy default table index sequence schema view materialized type"),
 }
 _TWO_WORDS: Final = words(
     """access event foreign materialized operator text user default large procedural trusted"""
@@ -43,6 +45,7 @@ _OBJECTS: Final = words(
     language large materialized operator owned policy procedural procedure publication recursive role routine rule
     schema sequence server statistics subscription system tablespace text transform trigger trusted type user view"""
 )
+_WITHOUT_RIGHTS: Final = words("language tablespace large foreign parameter")
 _ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
 _ROUTINES: Final = words("function procedure routine trigger constraint domain aggregate statistics")
 _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
@@ -174,7 +177,11 @@ def _refuse(tokens: list[Token]) -> None:
     while word == "create" and tokens[at].value in _CREATE_PREFIXES:
         at += 1
     kind = tokens[at]
-    if kind.value in supported or kind.value in _ROUTINES or kind.value not in _OBJECTS:
+    mapping = [token.value for token in tokens[at : at + 3]] in (
+        ["user", "mapping", "for"],
+        ["user", "mapping", "if"],
+    )
+    if (kind.value in supported and not mapping) or kind.value in _ROUTINES or kind.value not in _OBJECTS:
         return
     name = kind.value
     if kind.value in _TWO_WORDS and tokens[at + 1].kind != "EOF":
@@ -212,15 +219,17 @@ def _refuse_clause(tokens: list[Token], error: SqlError) -> None:
     elif (
         (first in _SUPPORTED_OBJECTS and second in ("aggregate", "statistics"))
         or first == "reindex"
-        or (first == "alter" and second in ("database", "role", "user"))
+        or (first == "alter" and (second == "database" or (second in ("role", "user") and at.kind == "ALL")))
     ):
         what = f"this form of {first.upper()} {second.upper()}"
     elif first in ("prepare", "commit", "rollback") and second in ("transaction", "prepared"):
         what = "two-phase commit by the client"
     elif first == "copy" and any(t.value == "program" for t in tokens):
         what = "COPY with a file or a program on the server"
-    elif first == "set" and second in ("role", "session") and at.value != "characteristics":
-        what = "SET ROLE" if second == "role" else "SET SESSION AUTHORIZATION"
+    elif first in ("grant", "revoke") and (
+        kinds := _WITHOUT_RIGHTS & {at.value, tokens[tokens.index(at) - 1].value}
+    ):
+        what = f"{first.upper()} … ON {min(kinds).upper()}"
     elif first == "alter" and at.start and _beside_split(tokens, at):
         what = "SPLIT AT with other actions"
     elif first in ("update", "delete") and at.value == "of":

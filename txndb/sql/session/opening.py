@@ -26,6 +26,8 @@ async def open_session(
     role = catalog.role(user)
     if role is None:
         raise sql_error("28000", f'role "{user}" does not exist')
+    if not role.login:
+        raise sql_error("28000", f'role "{user}" is not permitted to log in')
     found = catalog.database(database)
     if found is None:
         raise sql_error("3D000", f'database "{database}" does not exist')
@@ -39,6 +41,7 @@ async def open_session(
     info = SessionInfo(
         user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
     )
+    info.role_id = info.session_role_id = role.id
     session = Session(SessionContext(services, info, settings), UtilityStatements())
     session.env.routines = Routines(session)
     if found.id not in services.swept:

@@ -22,6 +22,7 @@ from txndb.sql.exec.ddl.find import maybe_table, schema_id_of
 from txndb.sql.exec.ddl.stored import kept_default, with_renamed_column
 from txndb.sql.exec.ddl.triggers import enable_trigger, without_triggers_of
 from txndb.sql.parse import ast
+from txndb.sql.parse.righttree import RowSecurity
 from txndb.sql.parse.routinetree import EnableTrigger
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.bind_dml import default_of
@@ -171,6 +172,13 @@ async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColu
     return with_column(table, msgspec.structs.replace(column_of(table, action.old), name=action.new))
 
 
+async def _row_security(c: DdlContext, table: TableDesc, action: RowSecurity) -> TableDesc:
+    c.needs("row-level security", action.pos)
+    if action.force:
+        return msgspec.structs.replace(table, forces_row_security=action.on)
+    return msgspec.structs.replace(table, row_security=action.on)
+
+
 async def _no_action(c: DdlContext, table: TableDesc, action: ast.NoAction) -> TableDesc:
     if action.column is not None:
         column_of(table, action.column)
@@ -192,6 +200,7 @@ _ACTIONS: dict[type, Action] = {
     ast.Detach: detach,
     ast.Inherit: inherit,
     ast.NoAction: _no_action,
+    RowSecurity: _row_security,
     EnableTrigger: enable_trigger,
     ast.SetDefault: _set_default,
     ast.SetNotNull: _set_not_null,

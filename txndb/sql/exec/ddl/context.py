@@ -13,6 +13,7 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import Descriptor, IndexDesc, TableDesc
+from txndb.sql.catalog.rights.authority import Authority
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import garbage_key, write_changes
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
@@ -45,6 +46,11 @@ class DdlContext:
         self.garbage: list[tuple[int, int]] = []
         self.unbuilt: list[tuple[int, int]] = []
         """Tables and their indexes that are to be filled after the commit."""
+
+    @property
+    def authority(self) -> Authority:
+        """What the current user may, by the catalogue as it is by now."""
+        return self.info.authority(self.catalog)
 
     def needs(self, what: str, position: int = 0, version: int = 3) -> None:
         """0A000 while some members run a program that does not know such objects: it would not see them, or not keep
@@ -97,6 +103,10 @@ class DdlContext:
     def note(self, message: str, code: str = "00000") -> None:
         """A NOTICE."""
         self.notices.append(("NOTICE", code, message))
+
+    def warn(self, message: str, code: str = "01000") -> None:
+        """A WARNING."""
+        self.notices.append(("WARNING", code, message))
 
 
 class Outcome(msgspec.Struct):

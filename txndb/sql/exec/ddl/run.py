@@ -29,11 +29,13 @@ from txndb.sql.exec.ddl.dependents import drop_dependents
 from txndb.sql.exec.ddl.descent.copies import follow_parents
 from txndb.sql.exec.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.exec.ddl.mentions import follow_renames, must_keep_meaning, with_schemas
+from txndb.sql.exec.ddl.rights import roles
 from txndb.sql.exec.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.exec.ddl.statistics import change_statistics, create_statistics
 from txndb.sql.exec.ddl.triggers import alter_trigger, create_trigger, drop_trigger
 from txndb.sql.parse import ast
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
+from txndb.sql.parse.righttree import AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
@@ -84,6 +86,10 @@ _HANDLERS: dict[type, Handler] = {
     ast.CreateEnum: types.create_enum,
     ast.CreateDomain: domains.create_domain,
     ast.AlterEnum: types.alter_enum,
+    CreateRole: roles.create_role,
+    AlterRole: roles.alter_role,
+    DropRole: roles.drop_role,
+    GrantRole: roles.grant_role,
 }
 
 

@@ -25,6 +25,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.defaults import with_renamed
 from txndb.sql.exec.ddl.find import must_be_here, schema_id_of
+from txndb.sql.exec.ddl.rights.roles import find_role
 from txndb.sql.exec.ddl.types import find_type_named, rename_type
 from txndb.sql.parse import ast
 
@@ -163,8 +164,7 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
 
 
 def check_role(c: DdlContext, role: str) -> None:
-    if role not in ("current_user", "session_user", "current_role") and c.catalog.role(role) is None:
-        raise sql_error("42704", f'role "{role}" does not exist')
+    find_role(c, role)
 
 
 async def own(c: DdlContext, node: ast.Owner) -> str:

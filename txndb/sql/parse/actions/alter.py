@@ -134,10 +134,6 @@ def no_action(reading: Reading, pos: int, column: Token, _value: object) -> ast.
     return ast.NoAction(column.value, pos=pos)
 
 
-def able_word(reading: Reading, pos: int) -> None:
-    return None
-
-
 def unsupported_able(reading: Reading, pos: int, *_: object) -> NoReturn:
     unsupported("rules of tables are", pos)
 

@@ -70,53 +70,6 @@ def rename_enum_value(reading: Reading, pos: int, name: ast.Name, old: str, new:
     return ast.AlterEnum(name, new, old, pos=pos)
 
 
-def grant(
-    reading: Reading,
-    pos: int,
-    _what: list[str],
-    objects: tuple[str, list[ast.Name]],
-    roles: list[str],
-) -> ast.Grant:
-    return ast.Grant(True, tuple(roles), objects[0], tuple(objects[1]), pos=pos)
-
-
-def grant_role(reading: Reading, pos: int, granted: list[str], roles: list[str]) -> ast.Grant:
-    return ast.Grant(True, (*granted, *roles), pos=pos)
-
-
-def revoke(
-    reading: Reading,
-    pos: int,
-    _what: list[str],
-    objects: tuple[str, list[ast.Name]],
-    roles: list[str],
-    _behavior: bool | None,
-) -> ast.Grant:
-    return ast.Grant(False, tuple(roles), objects[0], tuple(objects[1]), pos=pos)
-
-
-def revoke_role(reading: Reading, pos: int, granted: list[str], roles: list[str]) -> ast.Grant:
-    return ast.Grant(False, (*granted, *roles), pos=pos)
-
-
-def privilege(reading: Reading, pos: int, word: str, *_: object) -> str:
-    return word
-
-
-def own_role(reading: Reading, pos: int) -> str:
-    return ""
-
-
-def grant_tables(reading: Reading, pos: int, names: list[ast.Name]) -> tuple[str, list[ast.Name]]:
-    return "TABLE", names
-
-
-def grant_others(
-    reading: Reading, pos: int, kind: Token, names: list[ast.Name]
-) -> tuple[str, list[ast.Name]]:
-    return kind.kind, names
-
-
 def create_extension(
     reading: Reading, pos: int, if_not_exists: bool | None, name: Token, *_: object
 ) -> ast.CreateExtension:
@@ -124,13 +77,13 @@ def create_extension(
 
 
 def create_schema(
-    reading: Reading, pos: int, if_not_exists: bool | None, name: Token, role: Token | None
+    reading: Reading, pos: int, if_not_exists: bool | None, name: Token, role: str | None
 ) -> ast.CreateSchema:
-    return ast.CreateSchema(name.value, bool(if_not_exists), role.value if role else None, pos=pos)
+    return ast.CreateSchema(name.value, bool(if_not_exists), role, pos=pos)
 
 
-def create_schema_of(reading: Reading, pos: int, if_not_exists: bool | None, role: Token) -> ast.CreateSchema:
-    return ast.CreateSchema(None, bool(if_not_exists), role.value, pos=pos)
+def create_schema_of(reading: Reading, pos: int, if_not_exists: bool | None, role: str) -> ast.CreateSchema:
+    return ast.CreateSchema(None, bool(if_not_exists), role, pos=pos)
 
 
 def create_materialized(
@@ -261,10 +214,6 @@ def object_kind(reading: Reading, pos: int, word: Token) -> str:
 
 def comment_kind(reading: Reading, pos: int, word: Token) -> str:
     return word.kind
-
-
-def role_word(reading: Reading, pos: int, word: Token) -> str:
-    return word.value
 
 
 def rename_object(

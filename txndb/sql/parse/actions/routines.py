@@ -196,12 +196,6 @@ def drop_routine(
     return DropRoutine(kind, tuple(which), bool(if_exists), bool(cascade), pos=pos)
 
 
-def grant_routines(
-    reading: Reading, pos: int, _kind: str, which: list[Signature]
-) -> tuple[str, list[ast.Name]]:
-    return "FUNCTION", [signature.name for signature in which]
-
-
 def call_procedure(reading: Reading, pos: int, call: ast.FunctionCall) -> CallProcedure:
     return CallProcedure(call, pos=pos)
 

@@ -16,6 +16,7 @@ from txndb.sql.exec.ddl.spans import split_keys
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
+from txndb.sql.parse.righttree import AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
@@ -99,6 +100,10 @@ WORDS: dict[type, str] = {
     ast.Comment: "COMMENT",
 }
 OBJECT_STATEMENTS = (
+    CreateRole,
+    AlterRole,
+    DropRole,
+    GrantRole,
     CreateAggregate,
     CreateStatistics,
     ChangeStatistics,

@@ -7,18 +7,20 @@ from typing import Any
 from txndb.errors import sql_error
 from txndb.sql.exec.ddl.find import schema_id_of
 from txndb.sql.parse import ast
+from txndb.sql.parse.righttree import Grant
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 
 
-async def grant(session: Session, node: ast.Grant, _s: Source, _p: Any, block: Block | None) -> Result:
+async def grant(session: Session, node: Grant, _s: Source, _p: Any, block: Block | None) -> Result:
     """Look whether what is named exists."""
     info = session.context.info
     with reading(session.services, block) as used:
         catalog = await used.noting_catalog()
-        for name in node.names:
+        for one in () if node.in_schemas else node.names:
+            name = one if isinstance(one, ast.Name) else one.name
             if node.kind in ("TABLE", "SEQUENCE"):
                 if not catalog.name_taken(info.database_id, schema_id_of(catalog, info, name), name.name):
                     raise sql_error("42P01", f'relation "{name}" does not exist')
@@ -31,8 +33,4 @@ async def grant(session: Session, node: ast.Grant, _s: Source, _p: Any, block: B
         for role in node.roles:
             if role not in ("", "public") and catalog.role(role) is None:
                 raise sql_error("42704", f'role "{role}" does not exist')
-    return Result("GRANT" if node.gives else "REVOKE") if node.kind else _of_roles(node)
-
-
-def _of_roles(node: ast.Grant) -> Result:
-    return Result("GRANT ROLE" if node.gives else "REVOKE ROLE")
+    return Result("GRANT" if node.gives else "REVOKE")

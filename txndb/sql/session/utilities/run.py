@@ -8,6 +8,7 @@ from typing import Any
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, words_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
+from txndb.sql.parse.righttree import Grant
 from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block
@@ -138,7 +139,7 @@ _HANDLERS: dict[type, Handler] = {
     ast.Deallocate: deallocate,
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
-    ast.Grant: grant,
+    Grant: grant,
     BackupStatement: backups.run,
     CallProcedure: run_routine,
     Do: run_routine,

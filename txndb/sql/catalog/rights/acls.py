@@ -1,0 +1,161 @@
+"""Lists of rights as values: which rights a kind of object has, what it begins with, giving and taking.
+
+Invariants:
+1. A list has one item for a grantee and a grantor, none without rights, and letters in the order of `LETTERS`.
+2. The owner may always grant; no item has to say so.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import (
+    PUBLIC,
+    PUBLIC_SCHEMA_ID,
+    Acl,
+    AclItem,
+    DatabaseDesc,
+    FunctionDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+
+Owned = TableDesc | ViewDesc | SequenceDesc | FunctionDesc | TypeDesc | SchemaDesc | DatabaseDesc
+
+INSERT, SELECT, UPDATE, DELETE, TRUNCATE, REFERENCES, TRIGGER = tuple("arwdDxt")
+EXECUTE, USAGE, CREATE, TEMPORARY, CONNECT = tuple("XUCTc")
+WORDS: Final = {
+    INSERT: "INSERT",
+    SELECT: "SELECT",
+    UPDATE: "UPDATE",
+    DELETE: "DELETE",
+    TRUNCATE: "TRUNCATE",
+    REFERENCES: "REFERENCES",
+    TRIGGER: "TRIGGER",
+    EXECUTE: "EXECUTE",
+    USAGE: "USAGE",
+    CREATE: "CREATE",
+    TEMPORARY: "TEMPORARY",
+    CONNECT: "CONNECT",
+}
+LETTERS: Final = {word: letter for letter, word in WORDS.items()} | {"TEMP": TEMPORARY}
+ALL: Final = {
+    "table": "arwdDxt",
+    "column": "arwx",
+    "sequence": "rwU",
+    "function": "X",
+    "type": "U",
+    "schema": "UC",
+    "database": "CTc",
+}
+_OF_EVERYBODY: Final = {"function": "X", "type": "U", "database": "Tc"}
+_KINDS: Final[dict[type, str]] = {
+    TableDesc: "table",
+    ViewDesc: "table",
+    SequenceDesc: "sequence",
+    FunctionDesc: "function",
+    TypeDesc: "type",
+    SchemaDesc: "schema",
+    DatabaseDesc: "database",
+}
+
+
+def kind_of(found: Owned) -> str:
+    """Its key in `ALL`."""
+    return _KINDS[type(found)]
+
+
+def noun(found: Owned) -> str:
+    """What messages call it."""
+    if isinstance(found, FunctionDesc):
+        return found.kind
+    if isinstance(found, ViewDesc):
+        return "view"
+    return "materialized view" if isinstance(found, TableDesc) and found.query else kind_of(found)
+
+
+def ordered(letters: Iterable[str], without: str = "") -> str:
+    kept = set(letters).difference(without)
+    return "".join(letter for letter in WORDS if letter in kept)
+
+
+def first_acl(kind: str, owner_id: int) -> Acl:
+    """What an object begins with."""
+    own = AclItem(owner_id, owner_id, ALL[kind])
+    return (AclItem(PUBLIC, owner_id, _OF_EVERYBODY[kind]), own) if kind in _OF_EVERYBODY else (own,)
+
+
+def acl_of(found: Owned) -> Acl:
+    if found.acl is not None:
+        return found.acl
+    first = first_acl(kind_of(found), found.owner_id)
+    return (*first, AclItem(PUBLIC, found.owner_id, USAGE)) if found.id == PUBLIC_SCHEMA_ID else first
+
+
+def merged(items: Iterable[AclItem]) -> Acl:
+    """A list that gives what these do (invariant 1)."""
+    found: dict[tuple[int, int], AclItem] = {}
+    for item in items:
+        key = item.grantee_id, item.grantor_id
+        old = found.get(key, item)
+        found[key] = AclItem(*key, ordered(old.rights + item.rights), ordered(old.options + item.options))
+    return tuple(item for item in found.values() if item.rights)
+
+
+def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, cascade: bool) -> Acl:
+    """Without an item's rights and options, and what its grantee passed on and may grant no longer (else 2BP01)."""
+    key = taken.grantee_id, taken.grantor_id
+    old = next((item for item in acl if (item.grantee_id, item.grantor_id) == key), None)
+    if old is None:
+        return acl
+    left = AclItem(*key, ordered(old.rights, taken.rights), ordered(old.options, taken.options))
+    acl = merged(left if item is old else item for item in acl)
+    lost = ordered(old.options, left.options + may_grant(acl, old.grantee_id))
+    for item in [one for one in acl if one.grantor_id == old.grantee_id and set(one.rights) & set(lost)]:
+        if not cascade:
+            raise sql_error("2BP01", "dependent privileges exist", hint="Use CASCADE to revoke them too.")
+        acl = revoked(acl, replace(item, rights=lost, options=lost), may_grant, cascade=True)
+    return acl
+
+
+def with_owner(found: Owned, owner_id: int) -> Owned:
+    """The new owner has, and has given, what the old one had and gave."""
+    new = {found.owner_id: owner_id}
+
+    def handed_over(acl: Acl) -> Acl:
+        return merged(
+            AclItem(
+                new.get(i.grantee_id, i.grantee_id), new.get(i.grantor_id, i.grantor_id), i.rights, i.options
+            )
+            for i in acl
+        )
+
+    return replace(with_lists(found, handed_over), owner_id=owner_id)
+
+
+def with_lists(found: Owned, change: Callable[[Acl], Acl]) -> Owned:
+    """With a change of its own list, if it has one, and of its columns'."""
+    if isinstance(found, TableDesc | ViewDesc):
+        found = replace(
+            found, columns=tuple(replace(c, acl=change(c.acl)) if c.acl else c for c in found.columns)
+        )
+    return replace(found, acl=change(found.acl)) if found.acl else found
+
+
+def item_text(item: AclItem, name_of: Callable[[int], str]) -> str:
+    """As the type aclitem prints it."""
+
+    def name(role_id: int) -> str:
+        text = name_of(role_id) if role_id != PUBLIC else ""
+        return text if re.fullmatch(r"\w*", text, re.ASCII) else '"' + text.replace('"', '""') + '"'
+
+    letters = "".join(letter + "*" * (letter in item.options) for letter in item.rights)
+    return f"{name(item.grantee_id)}={letters}/{name(item.grantor_id)}"

@@ -1,0 +1,46 @@
+"""What the front door has to know of a role before there is a session."""
+
+from __future__ import annotations
+
+import msgspec
+
+from txndb.sql.catalog.rights.authority import Authority
+from txndb.sql.catalog.rights.verifiers import Verifier
+from txndb.sql.catalog.uses import SHARED_OBJECTS
+from txndb.sql.session.block import reading
+from txndb.sql.session.services import SqlServices
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+
+
+class Login(msgspec.Struct, frozen=True):
+    name: str
+    verifier: Verifier | None
+    may_log_in: bool
+    superuser: bool
+    valid_until_us: int | None
+    """Of the password, since the Unix epoch."""
+    expired: bool
+    member_of: frozenset[str]
+    """Directly or not, and itself."""
+    connection_limit: int
+    """-1: none."""
+
+
+async def find_login(services: SqlServices, name: str) -> Login | None:
+    """None if there is no such role."""
+    with reading(services, None) as block:
+        catalog = await block.catalog_for(SHARED_OBJECTS)
+    role = catalog.role(name)
+    if role is None:
+        return None
+    until_us = None if role.valid_until is None else role.valid_until + UNIX_EPOCH_US
+    return Login(
+        name,
+        Verifier.parse(role.verifier),
+        role.login,
+        role.superuser,
+        until_us,
+        until_us is not None and until_us < services.wall_us(),
+        frozenset(one.name for one in Authority(catalog, 0, role.id).memberships.values()),
+        role.connection_limit,
+    )
