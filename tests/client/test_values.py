@@ -175,7 +175,7 @@ def test_targets() -> None:
     for wrong in (
         *("mysql://h", "txndb://h:port/d", "txndb://h:0/d", "txndb://h:65536/d"),
         *(
-            "txndb://h/d?sslmode=require",
+            "txndb://h/d?sslnegotiation=direct",
             "txndb://h/d?connect_timeout=soon",
             "txndb://h/d?connect_timeout=-1",
         ),

@@ -9,17 +9,20 @@ from __future__ import annotations
 
 import random
 import socket
+import ssl
 import struct
 import threading
 from contextlib import ExitStack
 from typing import Final, Protocol
 
 from txndb import silence
+from txndb.client.carrier import Carrier, negotiate
 from txndb.client.errors import Error, OperationalError, from_node, lost
 from txndb.client.target import Target
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
+from txndb.tls.tunnel import reason_of
 
 APPLICATION_NAME: Final = "txndb"
 _REFUSALS_PASSED: Final = frozenset(("57P03", "57P01", "53300"))
@@ -52,6 +55,16 @@ def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
             _tune(made, target)
         on_failure.pop_all()
     return made
+
+
+def _open_carrier(index: int, target: Target, encrypted: bool) -> Carrier:
+    host = target.hosts[index][0]
+    name = (target.names and target.names[index]) or host
+    with ExitStack() as on_failure:
+        sock = on_failure.enter_context(open_socket(target.hosts[index], target))
+        tunnel = negotiate(sock, target.protection, name) if encrypted and not host.startswith("/") else None
+        on_failure.pop_all()
+    return Carrier(sock, tunnel)
 
 
 def _tune(sock: socket.socket, target: Target) -> None:
@@ -103,10 +116,10 @@ class TcpDialer:
         for offset in range(len(hosts)):
             index = (self._first + self._opened + offset) % len(hosts)
             try:
-                wire = await self._open_host(hosts[index], settings, waiter)
+                wire = await self._open_host(index, settings, waiter)
             except OSError as error:
                 host, port = hosts[index]
-                failure = lost(f"cannot connect to {host}:{port}: {error.strerror or error}", "08001")
+                failure = lost(f"cannot connect to {host}:{port}: {reason_of(error)}", "08001")
             except OperationalError as error:
                 if error.sqlstate not in _REFUSALS_PASSED and not error.sqlstate.startswith("08"):
                     raise
@@ -117,21 +130,36 @@ class TcpDialer:
         assert failure is not None
         raise failure
 
-    async def _open_host(self, host: tuple[str, int], settings: dict[str, str], waiter: Waiter) -> Wire:
-        target = self._target
+    async def _open_host(self, index: int, settings: dict[str, str], waiter: Waiter) -> Wire:
+        """`allow` and `prefer` have a second way, for when the handshake or the server's rules fail the first."""
+        first, *second = self._target.protection.attempts
+        try:
+            return await self._log_in(index, first, settings, waiter)
+        except (ssl.SSLError, OperationalError) as refusal:
+            if not second or (isinstance(refusal, Error) and "pg_hba.conf" not in refusal.message):
+                raise
+            try:
+                return await self._log_in(index, second[0], settings, waiter)
+            except OperationalError as error:
+                raise (refusal if "pg_hba.conf" in error.message else error) from None
 
-        def dial() -> socket.socket:
-            return open_socket(host, target)
-
-        sock = await waiter.call(dial, socket.socket.close)
-        wire = Wire(sock, dial, waiter)
-        await wire.start(target.user, target.password, {"database": target.database, **settings})
+    async def _log_in(self, index: int, encrypted: bool, settings: dict[str, str], waiter: Waiter) -> Wire:
+        target, host = self._target, self._target.hosts[index]
+        carrier = await waiter.call(lambda: _open_carrier(index, target, encrypted), Carrier.close)
+        wire = Wire(
+            carrier.sock,
+            lambda: _open_carrier(index, target, carrier.tunnel is not None),
+            waiter,
+            tunnel=carrier.tunnel,
+        )
+        parameters = {"database": target.database, **settings}
+        await wire.start(target.user, target.password, parameters, target.protection.channel_binding)
         if not _fits(target.session_attrs, wire.parameters):
             wire.close()
             raise lost(
                 f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}", "08001"
             )
-        sock.settimeout(None)
+        carrier.sock.settimeout(None)
         return wire
 
     def share(self, database: str = "", user: str = "") -> TcpDialer:
@@ -194,7 +222,7 @@ class EmbeddedDialer:
             sock = await waiter.call(shared.node.connect, socket.socket.close)
         except TxndbError as error:
             raise from_node(error) from error
-        wire = Wire(sock, shared.node.connect, waiter, local=True)
+        wire = Wire(sock, lambda: Carrier(shared.node.connect()), waiter, local=True)
         await wire.start(
             self._target.user, self._target.password, {"database": self._target.database, **settings}
         )

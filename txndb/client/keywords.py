@@ -17,27 +17,27 @@ TCP_OPTIONS: Final = {
 }
 _NUMBERS: Final = ("connect_timeout", "keepalives", *TCP_OPTIONS)
 _DIGITS_MAX: Final = 9
-_TEXTS: Final = ("host", "hostaddr", "port", "dbname", "user", "password", "fallback_application_name")
+_TEXTS: Final = (
+    *("host", "hostaddr", "port", "dbname", "user", "password", "fallback_application_name"),
+    *("sslcert", "sslkey", "sslpassword", "sslrootcert", "sslcrl", "sslcrldir"),
+)
 _CHOICES: Final = {
     "target_session_attrs": ("any", "read-write", "read-only", "primary", "standby", "prefer-standby"),
     "load_balance_hosts": ("disable", "random"),
-    "sslmode": ("disable", "allow", "prefer"),
-    "requiressl": ("0",),
-    "ssl": ("false",),
-    "sslnegotiation": ("postgres",),
+    "sslmode": ("disable", "allow", "prefer", "require", "verify-ca", "verify-full"),
+    "requiressl": ("0", "1"),
+    "ssl": ("false", "true"),
+    "sslnegotiation": ("postgres", "direct"),
+    "sslsni": ("0", "1"),
+    "ssl_min_protocol_version": ("TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3"),
+    "ssl_max_protocol_version": ("TLSv1.2", "TLSv1.3"),
     "sslcertmode": ("disable", "allow"),
     "gssencmode": ("disable", "prefer"),
-    "channel_binding": ("disable", "prefer"),
+    "channel_binding": ("disable", "prefer", "require"),
     "min_protocol_version": ("3.0",),
     "max_protocol_version": ("3.0", "3.2", "latest"),
 }
-_NEED_TLS: Final = ("sslmode=require", "sslmode=verify-ca", "sslmode=verify-full", "sslrootcert=system")
-_WITHOUT_EFFECT: Final = (
-    *("sslcert", "sslkey", "sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "sslsni", "sslcompression"),
-    *("sslkeylogfile", "ssl_min_protocol_version", "ssl_max_protocol_version"),
-    *("krbsrvname", "gsslib", "gssdelegation"),
-)
-"""They matter only once TLS or GSSAPI is spoken."""
+_WITHOUT_EFFECT: Final = ("sslcompression", "sslkeylogfile", "krbsrvname", "gsslib", "gssdelegation")
 _REFUSED: Final = (
     *("service", "passfile", "requirepeer", "require_auth", "scram_client_key", "scram_server_key"),
     *("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"),
@@ -47,8 +47,6 @@ KEYWORDS: Final = frozenset((*_NUMBERS, *_TEXTS, *_CHOICES, *_WITHOUT_EFFECT, *_
 
 def must_be_honoured(name: str, value: str) -> None:
     """`InterfaceError` for a parameter that is wrong, or asks for what the driver cannot do."""
-    if f"{name}={value}" in _NEED_TLS:
-        raise InterfaceError(f"{name}={value} is not supported: the server does not speak TLS yet")
     if name in _REFUSED:
         raise InterfaceError(f"the connection parameter {name} is not supported")
     if name in _CHOICES and value not in _CHOICES[name]:

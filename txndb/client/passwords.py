@@ -5,8 +5,6 @@ from __future__ import annotations
 import hashlib
 import hmac
 import secrets
-import stringprep
-import unicodedata
 from base64 import b64decode, b64encode
 from typing import Final
 
@@ -20,24 +18,38 @@ _SASL_CONTINUE: Final = 11
 _SASL_FINAL: Final = 12
 
 
-class Login:
-    """One attempt to log in."""
+def _unbound() -> OperationalError:
+    return OperationalError(
+        "channel_binding=require, but the server does not ask for SCRAM over TLS", sqlstate="28000"
+    )
 
-    def __init__(self, user: str, password: str) -> None:
+
+class Login:
+    """One attempt to log in. `end_point`: what TLS offers to bind it to; `binding`: the parameter `channel_binding`."""
+
+    def __init__(
+        self, user: str, password: str, end_point: bytes | None = None, binding: str = "prefer"
+    ) -> None:
+        self._end_point = None if binding == "disable" else end_point
+        self._must_bind = binding == "require"
+        self._binding = b""
         self._user = user
         self._password = password
         self._nonce = b64encode(secrets.token_bytes(18))
         self._first = b"n=,r=" + self._nonce
+        self._confirmed = False
         self._owed = b""
         """The signature by which the server has still to show that it knows the password too."""
 
     def answer(self, code: int, data: bytes) -> bytes | None:
         """The body of the reply to an Authentication message, if it needs one."""
+        if code == _SASL_FINAL:
+            self._confirmed = bool(self._owed) and hmac.compare_digest(data, self._owed)
         if code in (_OK, _SASL_FINAL):
-            if not hmac.compare_digest(data, self._owed):
-                raise OperationalError("the server does not know the password", sqlstate="28000")
-            self._owed = b""
+            self.must_be_complete()
             return None
+        if self._must_bind and code != _SASL and not (code == _SASL_CONTINUE and self._binding):
+            raise _unbound()
         if code not in (_CLEAR, _MD5, _SASL, _SASL_CONTINUE):
             raise NotSupportedError(f"the server asks for authentication method {code}", sqlstate="0A000")
         if not self._password:
@@ -48,21 +60,41 @@ class Login:
             stored = hashlib.md5((self._password + self._user).encode()).hexdigest()
             return f"md5{hashlib.md5(stored.encode() + data).hexdigest()}\0".encode()
         if code == _SASL:
-            first = b"n,," + self._first
-            return b"SCRAM-SHA-256\0" + len(first).to_bytes(4) + first
+            return self._begin(data.split(b"\0"))
         try:
             return self._proof(data)
         except (ValueError, OverflowError):
             raise OperationalError("the server's SCRAM challenge is malformed", sqlstate="08P01") from None
 
+    def must_be_complete(self) -> None:
+        """A server cannot get round its own proof by letting the client in early."""
+        if self._binding and not self._confirmed:
+            raise OperationalError("the server does not know the password", sqlstate="28000")
+        if self._must_bind and not self._confirmed:
+            raise _unbound()
+
+    def _begin(self, offered: list[bytes]) -> bytes:
+        if self._end_point and b"SCRAM-SHA-256-PLUS" in offered:
+            mechanism, header = b"SCRAM-SHA-256-PLUS\0", b"p=tls-server-end-point,,"
+            self._binding = header + self._end_point
+        elif self._must_bind:
+            raise _unbound()
+        else:
+            mechanism, header = b"SCRAM-SHA-256\0", b"y,," if self._end_point else b"n,,"
+            self._binding = header
+        return mechanism + len(header + self._first).to_bytes(4) + header + self._first
+
     def _proof(self, challenge: bytes) -> bytes:
         nonce, salt, rounds = (part[2:] for part in challenge.split(b",")[:3])
         if not nonce.startswith(self._nonce):
             raise ValueError(nonce)
-        mapped = "".join(char for char in self._password if not stringprep.in_table_b1(char))
-        secret = unicodedata.normalize("NFKC", mapped).encode()
+        secret = self._password.encode()
+        if not secret.isascii():
+            from txndb.sql.catalog.rights.verifiers import saslprep
+
+            secret = saslprep(self._password).encode()
         salted = hashlib.pbkdf2_hmac("sha256", secret, b64decode(salt), int(rounds))
-        final = b"c=biws,r=" + nonce
+        final = b"c=%b,r=%b" % (b64encode(self._binding), nonce)
         said = b",".join((self._first, challenge, final))
         key = hmac.digest(salted, b"Client Key", "sha256")
         signature = hmac.digest(hashlib.sha256(key).digest(), said, "sha256")

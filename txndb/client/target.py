@@ -10,6 +10,7 @@ import msgspec
 
 from txndb.client.errors import InterfaceError
 from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, must_be_honoured
+from txndb.client.protection import Protection
 
 DEFAULT_PORT: Final = 7432
 DEFAULT_USER: Final = "root"
@@ -33,6 +34,9 @@ class Target(msgspec.Struct, frozen=True):
     shuffled: bool = False
     keepalives: bool = True
     tcp_options: tuple[tuple[str, int], ...] = ()
+    protection: Protection = Protection()
+    names: tuple[str, ...] = ()
+    """Where `hostaddr` gives the addresses: what each host's certificate has to say."""
 
     @property
     def embedded(self) -> bool:
@@ -86,6 +90,8 @@ def _parse_url(rest: str, scheme: str) -> Target:
         shuffled=given.get("load_balance_hosts") == "random",
         keepalives=int(given.get("keepalives", 1)) != 0,
         tcp_options=tuple(pair for pair in tcp_options.items() if pair[1]),
+        protection=Protection.of(given),
+        names=_names(host_list, given),
     )
 
 
@@ -105,6 +111,12 @@ def _hosts(host_list: str, given: dict[str, str], default_port: int) -> tuple[tu
     return tuple(
         (host or "127.0.0.1", int(port or default_port)) for host, port in zip(hosts, ports, strict=True)
     )
+
+
+def _names(host_list: str, given: dict[str, str]) -> tuple[str, ...]:
+    written = [unquote(_host_and_port(part)[0]) for part in host_list.split(",")]
+    names = given["host"].split(",") if "host" in given else written
+    return tuple(names) if "hostaddr" in given and len(names) == len(given["hostaddr"].split(",")) else ()
 
 
 def _host_and_port(part: str) -> tuple[str, str]:

@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from txndb import silence
+from txndb.client.carrier import Carrier
 from txndb.client.errors import (
     Error,
     InterfaceError,
@@ -30,11 +31,12 @@ from txndb.client.passwords import Login
 from txndb.client.waiting import BLOCKING, Waiter, poll
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
+from txndb.tls.tunnel import Tunnel, reason_of
 
 RECEIVE_BYTES: Final = 256 * 1024
 CANCEL_TIMEOUT_S: Final = 10.0
 
-Dial = Callable[[], socket.socket]
+Dial = Callable[[], Carrier]
 """Opens a new connection to the same server."""
 
 NextChunk = Callable[[], Awaitable[bytes | None]]
@@ -68,10 +70,17 @@ class Wire:
     """See the module's specification."""
 
     def __init__(
-        self, sock: socket.socket, dial: Dial, waiter: Waiter = BLOCKING, *, local: bool = False
+        self,
+        sock: socket.socket,
+        dial: Dial,
+        waiter: Waiter = BLOCKING,
+        *,
+        local: bool = False,
+        tunnel: Tunnel | None = None,
     ) -> None:
         self._waiter = waiter
         self._sock: socket.socket | None = sock
+        self._carrier = Carrier(sock, tunnel)
         self._dial = dial
         self._local = local
         self._parser = backend.BackendParser()
@@ -89,10 +98,12 @@ class Wire:
         """Nothing can be sent any more."""
         return self._sock is None
 
-    async def start(self, user: str, password: str, parameters: dict[str, str]) -> None:
+    async def start(
+        self, user: str, password: str, parameters: dict[str, str], binding: str = "prefer"
+    ) -> None:
         """The start-up conversation; raises the server's refusal."""
         await self._send(frontend.startup({"user": user, **parameters}))
-        login = Login(user, password)
+        login = Login(user, password, self._carrier.end_point(), binding)
         try:
             while True:
                 message = await self._next_message()
@@ -100,6 +111,7 @@ class Wire:
                     if (reply := login.answer(message.code, message.data)) is not None:
                         await self._send(frontend.password(reply))
                 elif isinstance(message, backend.ReadyForQuery):
+                    login.must_be_complete()
                     self.status = message.status
                     return
                 elif isinstance(message, backend.ErrorResponse):
@@ -114,7 +126,7 @@ class Wire:
         """Leave; the server rolls back what is open."""
         if self._sock is not None:
             with contextlib.suppress(OSError):
-                self._sock.send(frontend.TERMINATE, socket.MSG_DONTWAIT)
+                self._sock.send(self._carrier.sealed(frontend.TERMINATE), socket.MSG_DONTWAIT)
             self._drop()
 
     def alive(self) -> bool:
@@ -136,10 +148,14 @@ class Wire:
 
     async def cancel(self) -> None:
         """Ask the server, over another connection, to end what runs here with 57014."""
-        with await self._waiter.call(self._dial, socket.socket.close) as sock:
-            sock.sendall(frontend.cancel_request(*self._key))
+        carrier = await self._waiter.call(self._dial, Carrier.close)
+        with carrier.sock as sock:
+            sock.sendall(carrier.sealed(frontend.cancel_request(*self._key)))
             # The server hangs up when it has done it: no later statement is hit.
-            await self._waiter.ready(sock, select.POLLIN, sock.gettimeout())
+            with contextlib.suppress(ConnectionError):
+                while await self._waiter.ready(sock, select.POLLIN, sock.gettimeout()):
+                    if not sock.recv(RECEIVE_BYTES):  # TLS may say something of its own before
+                        break
 
     def _drop(self) -> None:
         if self._sock is not None:
@@ -153,7 +169,7 @@ class Wire:
             await self._send_and_read(self._sock, data)
         except OSError as error:
             farewell = self._farewell()
-            raise farewell or lost(f"the connection was lost: {error.strerror or error}") from error
+            raise farewell or lost(f"the connection was lost: {reason_of(error)}") from error
         except BaseException:  # half a message may be on its way
             self._drop()
             raise
@@ -161,7 +177,7 @@ class Wire:
     async def _send_and_read(self, sock: socket.socket, data: bytes) -> None:
         """Send what may exceed the sockets' buffers. Answers are read meanwhile: a server that cannot get rid of them
         stops reading, and both would wait for ever."""
-        left = memoryview(data)
+        left = memoryview(self._carrier.sealed(data))
         while True:
             with contextlib.suppress(BlockingIOError):
                 left = left[sock.send(left, socket.MSG_DONTWAIT) :]
@@ -185,13 +201,13 @@ class Wire:
         data = sock.recv(RECEIVE_BYTES)
         if not data:
             raise ConnectionResetError(errno.ECONNRESET, "the server closed the connection")
-        self._pending.extend(self._parser.feed(data))
+        self._pending.extend(self._messages(data))
 
     def _farewell(self) -> Error | None:
         """Close; what the server said when it refused to read on, such as that a message is too large."""
         with contextlib.suppress(OSError):
             while self._sock is not None and (data := self._sock.recv(RECEIVE_BYTES, socket.MSG_DONTWAIT)):
-                self._pending.extend(self._parser.feed(data))
+                self._pending.extend(self._messages(data))
         self._drop()
         return next(
             (
@@ -213,13 +229,17 @@ class Wire:
                 data = None
             if data is None:
                 data = await self._receive_when_ready(sock)
+            if data:
+                return self._messages(data)
         except OSError as error:
             self._drop()
-            raise lost(f"the connection was lost: {error.strerror or error}") from error
-        if not data:
-            self._drop()
-            raise lost("the server closed the connection")
-        return self._parser.feed(data)
+            raise lost(f"the connection was lost: {reason_of(error)}") from error
+        self._drop()
+        raise lost("the server closed the connection")
+
+    def _messages(self, data: bytes) -> list[Any]:
+        tunnel = self._carrier.tunnel
+        return self._parser.feed(data if tunnel is None else tunnel.open(data))
 
     async def _receive_when_ready(self, sock: socket.socket) -> bytes:
         while await self._ready(sock, select.POLLIN, sock.gettimeout()):

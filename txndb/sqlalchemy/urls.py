@@ -11,7 +11,9 @@ from urllib.parse import urlencode
 
 from sqlalchemy.engine import URL
 
-_OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", "sslmode")
+from txndb.client.protection import Protection
+
+_OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", *Protection.__struct_fields__)
 
 
 def arguments_of(url: URL) -> dict[str, Any]:

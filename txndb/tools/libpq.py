@@ -1,4 +1,4 @@
-"""The benchmark's `Line` through libpq (the extra `psycopg`): it speaks TLS, and costs the client less time."""
+"""The benchmark's `Line` through libpq (the extra `psycopg`): it costs the client less time."""
 
 from __future__ import annotations
 

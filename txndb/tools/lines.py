@@ -23,6 +23,10 @@ _ENVIRONMENT: Final = {
     "user": "PGUSER",
     "password": "PGPASSWORD",
     "sslmode": "PGSSLMODE",
+    "sslrootcert": "PGSSLROOTCERT",
+    "sslcert": "PGSSLCERT",
+    "sslkey": "PGSSLKEY",
+    "channel_binding": "PGCHANNELBINDING",
     "options": "PGOPTIONS",
 }
 
@@ -69,7 +73,7 @@ class OwnLine:
         try:
             target = parse_target(_as_libpq_reads(url))
         except (InterfaceError, ValueError) as error:
-            raise InterfaceError(f"{error} (all of libpq, with TLS: pip install 'txndb[psycopg]')") from None
+            raise InterfaceError(f"{error} (all of libpq: pip install 'txndb[psycopg]')") from None
         self._wire = finish(TcpDialer(target).open(dict(target.settings), BLOCKING))
         self.version = self._wire.parameters.get("server_version", "")
 

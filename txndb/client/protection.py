@@ -1,0 +1,105 @@
+"""What libpq's `ssl…` parameters ask for, and the TLS that gives it."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from txndb.client.errors import InterfaceError
+from txndb.tls.text import FileError
+from txndb.tls.tunnel import POSTGRESQL, Tunnel, reason_of
+
+_ATTEMPTS: Final = {"disable": (False,), "allow": (False, True), "prefer": (True, False)}
+
+
+class Protection(msgspec.Struct, frozen=True):
+    """The fields are libpq's parameters."""
+
+    sslmode: str = "prefer"
+    sslnegotiation: str = "postgres"
+    channel_binding: str = "prefer"
+    sslrootcert: str = ""
+    sslcert: str = ""
+    sslkey: str = ""
+    sslpassword: str = ""
+    sslcertmode: str = "allow"
+    sslcrl: str = ""
+    sslcrldir: str = ""
+    sslsni: str = "1"
+    ssl_min_protocol_version: str = ""
+    ssl_max_protocol_version: str = ""
+
+    @classmethod
+    def of(cls, given: dict[str, str]) -> Protection:
+        own = {name: value for name, value in given.items() if name in cls.__struct_fields__}
+        if own.get("sslrootcert") == "system" and own.setdefault("sslmode", "verify-full") != "verify-full":
+            raise InterfaceError("sslrootcert=system needs sslmode=verify-full")
+        if given.get("ssl") == "true" or given.get("requiressl") == "1":
+            own.setdefault("sslmode", "require")
+        made = cls(**own)
+        if made.sslnegotiation == "direct" and not made.required:
+            raise InterfaceError("sslnegotiation=direct needs sslmode=require, verify-ca or verify-full")
+        return made
+
+    @property
+    def required(self) -> bool:
+        return self.sslmode not in _ATTEMPTS
+
+    @property
+    def attempts(self) -> tuple[bool, ...]:
+        """For each way to be tried, whether it asks for TLS."""
+        return _ATTEMPTS.get(self.sslmode, (True,))
+
+    def tunnel(self, host: str) -> Tunnel:
+        """Files are read for each connection, so a pool takes up renewed ones."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = self.sslmode == "verify-full"
+        context.set_alpn_protocols([POSTGRESQL])
+        if self.ssl_min_protocol_version == "TLSv1.3":
+            context.minimum_version = ssl.TLSVersion.TLSv1_3
+        if self.ssl_max_protocol_version == "TLSv1.2":
+            context.maximum_version = ssl.TLSVersion.TLSv1_2
+        try:
+            self._trust(context)
+            self._identify(context)
+            return Tunnel(context, host if context.check_hostname or self.sslsni != "0" else None)
+        except (FileError, ValueError) as error:
+            raise InterfaceError(str(error), sqlstate="08001") from None
+        except OSError as error:
+            raise InterfaceError(
+                f"cannot use sslcert or sslcrl: {reason_of(error)}", sqlstate="08001"
+            ) from None
+
+    def _trust(self, context: ssl.SSLContext) -> None:
+        from txndb.tls.files import as_pem, read_certificates  # slow to import, and needless without TLS
+
+        if self.sslrootcert == "system":
+            context.load_default_certs()
+        elif roots := _file(self.sslrootcert, "root.crt"):
+            context.load_verify_locations(cadata=as_pem(read_certificates(roots)).decode())
+        elif self.sslmode.startswith("verify"):
+            raise FileError(f"sslmode={self.sslmode} needs sslrootcert: the authority's ca.crt, or system")
+        else:
+            context.verify_mode = ssl.CERT_NONE
+        if (revoked := _file(self.sslcrl, "root.crl")) or self.sslcrldir:
+            context.load_verify_locations(revoked, self.sslcrldir or None)
+            context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
+
+    def _identify(self, context: ssl.SSLContext) -> None:
+        from txndb.tls.files import Identity
+
+        if self.sslcertmode != "disable" and (own := _file(self.sslcert, "postgresql.crt")):
+            key = _file(self.sslkey, "postgresql.key")
+            if key is None:
+                raise FileError(f"the certificate {own} needs sslkey")
+            Identity.read(own, key, self.sslpassword).show_in(context)
+
+
+def _file(given: str, usual: str) -> Path | None:
+    """The one that is named, else the one in libpq's place if it is there."""
+    path = os.path.expanduser(given or f"~/.postgresql/{usual}")
+    return Path(path) if given or os.path.exists(path) else None

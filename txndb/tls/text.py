@@ -1,0 +1,34 @@
+"""Small files as editors and shells save them: with or without a byte order mark, in UTF-16, with CRLF."""
+
+from __future__ import annotations
+
+import codecs
+import stat
+from pathlib import Path
+
+from txndb.errors import StoreError
+
+
+class FileError(StoreError, sqlstate="F0000"):
+    """A certificate, a key or a file of rules cannot be used."""
+
+
+def read_bytes(path: Path, *, secret: bool = False) -> bytes:
+    """`secret`: only its owner and its group may have access."""
+    try:
+        mode = path.stat().st_mode
+        if not stat.S_ISREG(mode):
+            raise FileError(f"{path} is not a file")
+        if secret and mode & stat.S_IRWXO:
+            raise FileError(f"{path} is open to every user of this machine: chmod 600 it")
+        return path.read_bytes()
+    except OSError as error:
+        raise FileError(f"cannot read {path}: {error.strerror}") from None
+
+
+def as_text(data: bytes, path: Path) -> str:
+    wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    text = data.decode("utf-16" if wide else "utf-8-sig", "replace")
+    if "\0" in text or "\ufffd" in text:
+        raise FileError(f"{path} is neither UTF-8, nor UTF-16 with a byte order mark")
+    return text.replace("\r\n", "\n").replace("\r", "\n")
