@@ -147,6 +147,11 @@ def command_complete(tag: str) -> bytes:
     return message(b"C", zstring(tag))
 
 
+def authentication(code: int, data: bytes) -> bytes:
+    """A step of a login: see `Authentication`."""
+    return message(b"R", code.to_bytes(4) + data)
+
+
 def parameter_status(name: str, value: str) -> bytes:
     """ParameterStatus."""
     return message(b"S", zstring(name) + zstring(value))

@@ -24,6 +24,7 @@ from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
 from txndb.server.disk.memory import MemoryDisk
 from txndb.server.disk.scratch import FileScratch
+from txndb.server.logs import one_line
 from txndb.server.timesource import SystemTime
 from txndb.sql.backup.archive import Location
 from txndb.sql.exec.memory import Scratch
@@ -39,7 +40,7 @@ def stderr_event(message: str) -> None:
     """One line of a node's log, with the time in UTC."""
     now_ns = time.time_ns()
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now_ns // 1_000_000_000))
-    line = f"{stamp}.{now_ns // 1_000_000 % 1000:03d}Z {message}"
+    line = f"{stamp}.{now_ns // 1_000_000 % 1000:03d}Z {one_line(message)}"
     LAST_LINES.append(line)
     sys.stderr.write(line + "\n")
     sys.stderr.flush()

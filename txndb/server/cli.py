@@ -46,6 +46,12 @@ def fail(message: str, exit_code: int) -> NoReturn:
 @click.option(
     "--locality", default="", metavar="K=V,…", help="Where this node is, outermost first: region=eu,zone=a."
 )
+@click.option(
+    "--certs", type=click.Path(path_type=Path), metavar="DIR", help="Secure the node: see txndb cert."
+)
+@click.option(
+    "--hba", type=click.Path(path_type=Path), metavar="FILE", help="Who logs in how, as in pg_hba.conf."
+)
 @click.option("--insecure", is_flag=True, help="Allow listeners that other machines can reach, without TLS.")
 @click.option(
     "--clock", default="auto", show_default=True, metavar="SOURCE", help="auto, kernel or fixed:MICROSECONDS."
@@ -75,6 +81,8 @@ def start(
     advertise: str | None,
     join: str,
     locality: str,
+    certs: Path | None,
+    hba: Path | None,
     insecure: bool,
     clock: str,
     store: str,
@@ -109,6 +117,8 @@ def start(
             join=parse_join(join),
             locality=parse_locality(locality),
             insecure=insecure,
+            certs=certs,
+            hba=hba,
             clock=clock,
             store=store,
             ready_file=ready_file,

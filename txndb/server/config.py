@@ -5,7 +5,7 @@ Without a port, or with port 0, a free one is taken and remembered in the data d
 that a restart comes back where its peers and clients look for it. Without the option at all the well-known port is
 tried first.
 
-There is no TLS yet: a listener that other machines can reach is refused unless the operator says `--insecure`.
+A listener that other machines can reach needs `--certs`, or `--insecure`.
 """
 
 from __future__ import annotations
@@ -63,16 +63,22 @@ class ServerConfig:
     """Stop when standard input ends: a node then never outlives the program that started it."""
     hold_version: int | None = None
     """The cluster's version does not rise above it, so that the way back to an earlier release stays open."""
+    certs: Path | None = None
+    """The directory of certificates: with it all ports speak TLS."""
+    hba: Path | None = None
+    """The rules for clients, instead of the default ones."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """The three listeners, with what the data directory remembers filled in; `ConfigError` if one may not be."""
         found = {name: self._listener(name, remembered.get(name)) for name in DEFAULT_PORTS}
-        if not self.insecure:
+        if self.insecure and self.certs:
+            raise ConfigError("--certs and --insecure exclude each other")
+        if not (self.insecure or self.certs):
             for name, listener in found.items():
                 if not is_loopback(listener.host):
                     raise ConfigError(
-                        f"--{name} {listener.host} can be reached from other machines, and there is no TLS yet",
-                        hint="Listen on 127.0.0.1, or pass --insecure if the network is trusted.",
+                        f"--{name} {listener.host} can be reached from other machines, and there is no --certs",
+                        hint="Make certificates with txndb cert, or pass --insecure if the network is trusted.",
                     )
         return found
 

@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 import uvicorn
@@ -27,12 +27,20 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, Response
 from starlette.routing import Route
+from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from txndb.console.markup import asset
 from txndb.console.pages import PAGES, Console, path_of
 from txndb.limits import HTTP_CONNECTIONS_MAX
+from txndb.server.access.gate import Gate
+from txndb.server.access.layer import TlsLayer, host_of
+from txndb.server.access.web import WebLogin
 from txndb.server.config import is_loopback
+from txndb.tls.tunnel import HANDSHAKE, Tunnel
+
+if TYPE_CHECKING:
+    from txndb.server.access.certificates import Certificates
 
 BACKLOG: Final = 64
 _HEADERS: Final = {
@@ -148,7 +156,19 @@ def _plain(value: object) -> object:
 class _Connection(H11Protocol):
     """One client. One too many ends the oldest: whoever keeps connections open cannot keep a health check out."""
 
-    began_s = 0.0
+    def __init__(self, encrypt: Callable[[asyncio.Transport], TlsLayer] | None, **of_uvicorn: Any) -> None:
+        super().__init__(**of_uvicorn)
+        self.began_s = 0.0
+        self._encrypt = encrypt
+
+    def data_received(self, data: bytes) -> None:
+        encrypt, self._encrypt = self._encrypt, None
+        if encrypt is None or not data.startswith(HANDSHAKE):
+            super().data_received(data)
+            return
+        self.transport = layer = encrypt(self.transport)
+        self.scheme, self.app_state = "https", {"tunnel": layer.tunnel}
+        layer.data_received(data)
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
@@ -157,6 +177,12 @@ class _Connection(H11Protocol):
             oldest = min(cast(set[_Connection], self.connections), key=lambda each: each.began_s)
             self.connections.discard(oldest)
             oldest.transport.abort()
+
+
+def _encrypt(gate: Gate, certificates: Callable[[], Certificates], transport: asyncio.Transport) -> TlsLayer:
+    return TlsLayer(
+        transport, Tunnel(certificates().http), partial(gate.tls_failed, "http", host_of(transport))
+    )
 
 
 class _Server(uvicorn.Server):
@@ -168,18 +194,33 @@ class _Server(uvicorn.Server):
 
 
 class HttpServer:
-    """The listener of one node."""
+    """The listener of one node. With `certificates` it speaks TLS, and the `gate` decides who reads."""
 
-    def __init__(self, source: HttpSource) -> None:
+    def __init__(
+        self,
+        source: HttpSource,
+        gate: Gate | None = None,
+        certificates: Callable[[], Certificates] | None = None,
+    ) -> None:
         self._source = source
+        self._gate = gate
+        self._certificates = certificates
         self._server: _Server | None = None
         self._task: asyncio.Task[None] | None = None
 
     async def start(self, host: str, port: int) -> int:
         """Listen; returns the port. Raises `OSError` when the address cannot be bound."""
+        gate, certificates = self._gate, self._certificates
+        app: ASGIApp = make_app(self._source, is_loopback(host) and certificates is None)
+        encrypt = None
+        if certificates is not None:
+            assert gate is not None
+            app = WebLogin(app, gate, lambda: certificates().token)
+            encrypt = partial(_encrypt, gate, certificates)
         config = uvicorn.Config(
-            make_app(self._source, is_loopback(host)),
-            http=_Connection,
+            app,
+            http=cast(Any, partial(_Connection, encrypt)),
+            proxy_headers=False,  # a header must not choose the address that the rules judge
             lifespan="off",
             log_config=None,
             access_log=False,

@@ -40,11 +40,14 @@ from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
 from txndb.server.heap import give_back
+from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
 from txndb.server.timesource import host_id, make_time_source
 
 if TYPE_CHECKING:
     from txndb.cluster.node import Node
+    from txndb.server.access.gate import Gate
+    from txndb.server.access.setup import Access
     from txndb.server.http import HttpServer
     from txndb.server.pg.listener import PgServer
 
@@ -68,11 +71,12 @@ class ReadyInfo(msgspec.Struct, frozen=True):
     http: str
     data: str
     start_s: float
+    secured: bool = False
 
     def line(self) -> str:
         return (
             f"txndb {self.version} ready in {self.start_s:.1f} s: node {self.node}, SQL {self.sql_url}, "
-            f"http://{self.http}/, rpc {self.rpc}, data {self.data}"
+            f"{'https' if self.secured else 'http'}://{self.http}/, rpc {self.rpc}, data {self.data}"
         )
 
 
@@ -98,6 +102,7 @@ class NodeProcess:
         self._node: Node | None = None
         self._pg: PgServer | None = None
         self._http: HttpServer | None = None
+        self._advice: asyncio.Task[None] | None = None
 
     async def start(self) -> ReadyInfo:
         """Start everything; on an error everything already started is stopped again."""
@@ -108,15 +113,18 @@ class NodeProcess:
             raise
 
     async def _start(self) -> ReadyInfo:
+        from txndb.server.access.setup import Access
+
         config = self.config
         source = make_time_source(config.clock)
         self._limits = descriptors.fit(config.limits, stderr_event)
         in_memory = config.data_dir is None or config.store == "memory"
         listeners = config.listeners({})
+        access = Access(config, stderr_event)
         if not in_memory and config.data_dir is not None:
             self._data = DataDir.open(config.data_dir)
             listeners = config.listeners(self._data.addresses())
-        self._transport = transport = ServerTransport(stderr_event)
+        self._transport = transport = ServerTransport(stderr_event, access.certificates)
         rpc_at = listeners["rpc"]
         members = [parse_address(address) for address in config.join]
         if rpc_at.fallback and any(port == rpc_at.port and is_loopback(host) for host, port in members):
@@ -127,8 +135,11 @@ class NodeProcess:
         self._body = body = ServerBody(self._data, source, transport)
         self._node = node = await self._open_node(body)
         await node.start(self._others(node, rpc), self._advertised(rpc))
-        sql = await self._start_sql(node, listeners["sql"])
-        http = await self._start_http(node, listeners["http"])
+        gate = access.gate(node)
+        sql = await self._start_sql(node, listeners["sql"], access, gate)
+        http = await self._start_http(node, listeners["http"], access, gate)
+        if config.certs is not None:
+            self._advice = asyncio.create_task(access.advise(gate, sql))
         if self._data is not None:
             self._data.remember_addresses({"sql": sql, "rpc": rpc, "http": http})
         self.serving = True
@@ -141,6 +152,9 @@ class NodeProcess:
     async def stop(self, drain: bool = True) -> None:
         """Stop in the order of the module's head; without `drain` nobody is waited for."""
         self.serving = False
+        if self._advice is not None:
+            self._advice.cancel()
+            await asyncio.gather(self._advice, return_exceptions=True)
         if self._transport is not None:
             await self._transport.set_serving(False)
         if self._pg is not None:
@@ -176,18 +190,19 @@ class NodeProcess:
         )
         return await Node.open(body, options)
 
-    async def _start_sql(self, node: Node, listener: Listener) -> str:
+    async def _start_sql(self, node: Node, listener: Listener, access: Access, gate: Gate) -> str:
         from txndb.server.pg.listener import PgServer
 
         self._pg = PgServer(
             node.new_session,
             limits=self._limits,
-            trust_remote=self.config.insecure,
+            gate=gate,
+            certificates=access.certificates,
             process_ids=node.sql.services.new_process_id,
         )
         return await self._bind("sql", listener, self._pg.start)
 
-    async def _start_http(self, node: Node, listener: Listener) -> str:
+    async def _start_http(self, node: Node, listener: Listener, access: Access, gate: Gate) -> str:
         from txndb.console.pages import Console
         from txndb.server.http import HttpServer, HttpSource
 
@@ -196,11 +211,11 @@ class NodeProcess:
         source = HttpSource(
             lambda: self.serving,
             node.status,
-            lambda: {**node.metrics(), **transport.metrics(), **self._metrics()},
+            lambda: {**node.metrics(), **transport.metrics(), **self._metrics(), **access.metrics(gate)},
             node.health.why_not_serving,
             Console(node, LAST_LINES),
         )
-        self._http = HttpServer(source)
+        self._http = HttpServer(source, gate, access.certificates)
         return await self._bind("http", listener, self._http.start)
 
     async def _bind(self, name: str, listener: Listener, start: Callable[[str, int], Awaitable[int]]) -> str:
@@ -254,6 +269,7 @@ class NodeProcess:
             http=http,
             data=str(self._data.path) if self._data is not None else "in memory",
             start_s=round(time.monotonic() - self._began_s, 3),
+            secured=self.config.certs is not None,
         )
 
 
@@ -316,7 +332,7 @@ async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> 
 def log_to_stderr() -> None:
     """What libraries and asyncio log looks like the node's own lines."""
     handler = logging.StreamHandler()
-    formatter = logging.Formatter("%(asctime)s.%(msecs)03dZ %(message)s", "%Y-%m-%dT%H:%M:%S")
+    formatter = LineFormatter("%(asctime)s.%(msecs)03dZ %(message)s", "%Y-%m-%dT%H:%M:%S")
     formatter.converter = time.gmtime
     handler.setFormatter(formatter)
     logging.basicConfig(handlers=[handler], level=logging.WARNING)

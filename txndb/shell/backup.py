@@ -13,7 +13,7 @@ from rich.console import Console
 from rich.filesize import decimal
 from rich.progress import Progress
 
-from txndb.client import Error
+from txndb.client import Connection, Error
 from txndb.server.cli import fail
 from txndb.shell.main import open_target
 from txndb.sql.types.text.strings import quote_ident, quote_literal
@@ -40,12 +40,12 @@ def _target(databases: tuple[str, ...], tables: tuple[str, ...]) -> str:
     return "DATABASE " + ", ".join(map(quote_ident, databases)) if databases else ""
 
 
-def _show_progress(url: str | None, pid: int, work: Future[Any]) -> None:
+def _show_progress(busy: Connection, pid: int, work: Future[Any]) -> None:
     """Until the work is done. It is asked on a second connection, whose failure ends only the bar."""
     console = Console(stderr=True)
     if not console.is_terminal:
         return
-    with suppress(Error), Progress(console=console, transient=True) as bar, closing(open_target(url)) as conn:
+    with suppress(Error), Progress(console=console, transient=True) as bar, closing(busy.clone()) as conn:
         task = bar.add_task("starting", total=None)
         while wait([work], _LOOK_S).not_done:
             for phase, size, size_total, parts, parts_total in conn.execute(_PROGRESS, (pid,)).fetchall():
@@ -59,7 +59,7 @@ def _run(url: str | None, sql: str) -> None:
             ((pid,),) = conn.execute("SELECT pg_backend_pid()").fetchall()
             work = pool.submit(lambda: conn.execute(sql).fetchall())
             try:
-                _show_progress(url, pid, work)
+                _show_progress(conn, pid, work)
                 work.result()
             except KeyboardInterrupt:
                 conn.cancel()

@@ -14,11 +14,12 @@ from typing import Final, NamedTuple
 
 import click
 
-from txndb.client import Error, connect
+from txndb.client import Error
 from txndb.shell import describe
 from txndb.shell.arguments import Misuse, substitute, switch, unquoted, words
 from txndb.shell.copyfiles import copy
 from txndb.shell.output import Look, format_error
+from txndb.shell.passwords import change_password, log_in
 from txndb.shell.runner import Failed, Quit, Runner, explain
 
 _WATCH: Final = re.compile(
@@ -195,6 +196,13 @@ def _watch(runner: Runner, argument: str) -> None:
 # the connection
 
 
+def _password(runner: Runner, argument: str) -> None:
+    role, *more = words(argument, runner.variables) or [""]
+    if more:
+        raise Misuse("expected one role")
+    change_password(runner.conn, unquoted(role) if role.startswith('"') else role.lower())
+
+
 def _connect(runner: Runner, argument: str) -> None:
     given = [unquoted(word) for word in words(argument, runner.variables) if word != "-reuse-previous=on"]
     database, user, *more = ["" if word == "-" else word for word in (*given, "", "")]
@@ -204,7 +212,7 @@ def _connect(runner: Runner, argument: str) -> None:
         if any(more):
             raise Error("another host is given as a URL: \\c txndb://host:port/database")
         if "://" in database and not named:
-            made = connect(database, autocommit=runner.conn.autocommit, application_name="txndb sql")
+            made = log_in(database, autocommit=runner.conn.autocommit)
         else:
             made = runner.conn.clone(database=database, user=user)
     except Error as error:
@@ -247,6 +255,7 @@ COMMANDS: Final = {
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
     "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
     "\\c": Command(_connect, "[DATABASE [USER] | URL]", "connect anew"),
+    "\\password": Command(_password, "[ROLE]", "change a password"),
     "\\conninfo": Command(_conninfo, "", "where this is connected"),
     "\\encoding": Command(_encoding, "", "the encoding of the shell"),
     "\\x": Command(_expand, "[on|off]", "one column a line"),

@@ -11,10 +11,11 @@ from typing import Final
 
 import click
 
-from txndb.client import Connection, Error, connect
+from txndb.client import Connection, Error
 from txndb.shell.commands import dispatch
 from txndb.shell.display import Display
 from txndb.shell.output import FORMATS
+from txndb.shell.passwords import log_in
 from txndb.shell.runner import Failed, Quit, Runner, explain
 from txndb.shell.script import Script, decoded
 
@@ -27,7 +28,7 @@ def open_target(target: str | None) -> Connection:
     chosen = target or os.environ.get("TXNDB_URL") or DEFAULT_TARGET
     if _HOST_PORT.match(chosen):
         chosen = f"txndb://{chosen}"
-    return connect(chosen, autocommit=True, application_name="txndb sql")
+    return log_in(chosen)
 
 
 def main(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -19,6 +20,15 @@ from txndb.shell.runner import Failed, Quit, Runner
 from txndb.shell.statements import bare_command, cut, is_blank, split_command
 
 _MARKS: Final = {"I": "", "T": "*", "E": "!"}
+_SECRET: Final = re.compile(r"\bpassword\s*(?:e?'|u&'|\$)|password=|://[^/\s]*:[^/\s]*@", re.IGNORECASE)
+
+
+class _DiscreetHistory(FileHistory):
+    """What holds a password is remembered for this session only."""
+
+    def store_string(self, string: str) -> None:
+        if not _SECRET.search(string):
+            super().store_string(string)
 
 
 def _history() -> History:
@@ -26,7 +36,7 @@ def _history() -> History:
     path = os.environ.get("TXNDB_HISTORY") or os.path.expanduser("~/.txndb_history")
     try:
         with open(path, "a", encoding="utf-8"):
-            return FileHistory(path)
+            return _DiscreetHistory(path)
     except OSError:
         return InMemoryHistory()
 

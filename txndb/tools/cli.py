@@ -18,11 +18,18 @@ from txndb.server.cli import fail
     "--seconds", default=15.0, show_default=True, type=click.FloatRange(1.0), help="How long to transfer."
 )
 @click.option("--no-kill", is_flag=True, help="Leave the leader alone.")
+@click.option("--secure", is_flag=True, help="With TLS and logins everywhere.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object and nothing else.")
 @click.option("-e", "execute", metavar="SQL", help="Run SQL on the cluster afterwards, instead of the shell.")
 @click.pass_context
 def demo(
-    ctx: click.Context, nodes: int, seconds: float, no_kill: bool, as_json: bool, execute: str | None
+    ctx: click.Context,
+    nodes: int,
+    seconds: float,
+    no_kill: bool,
+    as_json: bool,
+    execute: str | None,
+    secure: bool,
 ) -> None:
     """A cluster of real processes loses its leader under load and keeps every cent."""
     from txndb.client import Error
@@ -31,7 +38,7 @@ def demo(
     from txndb.tools.demo_cli import run_demo
 
     try:
-        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute)
+        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure)
     except TxndbError as e:
         fail(explain(e), 1)
     except Error as e:

@@ -274,7 +274,7 @@ class Demo:
 
 async def connect(node: LocalNode) -> Connection:
     """A client of one node."""
-    return await aio.connect(f"{node.url}?connect_timeout=5", autocommit=True)
+    return await aio.connect(node.url_with(connect_timeout="5"), autocommit=True)
 
 
 async def scalar(conn: Connection, query: str) -> int:
@@ -296,7 +296,7 @@ async def replicas_agree(
     """Whether all replicas of each range hold the same bytes. They are compared once they have applied the same
     index; a difference at one index is final, replicas that never get there disagree as well. `complete`: and whether
     nothing is missing, neither a replica of a range nor every range at a node."""
-    client = RpcClient()
+    client = RpcClient(next((node.keyring.certificates for node in nodes if node.keyring), None))
     deadline_s = time.monotonic() + timeout_s
     try:
         while time.monotonic() < deadline_s:

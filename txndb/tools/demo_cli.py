@@ -18,9 +18,16 @@ if TYPE_CHECKING:
 
 
 def run_demo(
-    ctx: click.Context, nodes: int, seconds: float, kill: bool, as_json: bool, execute: str | None
+    ctx: click.Context,
+    nodes: int,
+    seconds: float,
+    kill: bool,
+    as_json: bool,
+    execute: str | None,
+    secure: bool = False,
 ) -> bool:
     """The whole command; whether the demo was ok."""
+    from txndb.tools.keyring import Keyring
     from txndb.tools.localcluster import LocalCluster
 
     directory = Path(tempfile.mkdtemp(prefix="txndb-demo-"))
@@ -28,7 +35,9 @@ def run_demo(
         click.echo(f"Starting {nodes} node{'s' if nodes > 1 else ''} …")
     ok = False
     try:
-        with LocalCluster(directory, nodes) as cluster:
+        with LocalCluster(
+            directory, nodes, keyring=Keyring(directory / "certs") if secure else None
+        ) as cluster:
             result = _run(cluster, seconds, kill and nodes > 1, as_json)
             _report(result, as_json)
             ok = result.ok
@@ -49,7 +58,7 @@ def _run(cluster: LocalCluster, seconds: float, kill: bool, as_json: bool) -> De
     if as_json:
         return asyncio.run(run.run(lambda _: None))
     for node in cluster.nodes:
-        click.echo(f"  node {node.info.node}: {node.url}")
+        click.echo(f"  node {node.info.node}: {node.info.sql_url}")
     return _run_with_bar(run, seconds)
 
 

@@ -17,7 +17,8 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote, urlencode
 from urllib.request import urlopen
 
 import msgspec
@@ -25,6 +26,9 @@ import msgspec
 from txndb.errors import StoreError
 from txndb.limits import DRAIN_S, REPLICATION_FACTOR, STOP_AFTER_DRAIN_S
 from txndb.server.main import ReadyInfo
+
+if TYPE_CHECKING:
+    from txndb.tools.keyring import Keyring
 
 START_TIMEOUT_S: Final = 30.0
 STOP_TIMEOUT_S: Final = DRAIN_S + STOP_AFTER_DRAIN_S
@@ -47,15 +51,17 @@ class LocalNode:
         http: str = _ANY_PORT,
         environment: Mapping[str, str] | None = None,
         prefix: Sequence[str] = (),
+        keyring: Keyring | None = None,
     ) -> None:
         """`rpc`, `sql`, `http`: where to listen. `prefix`: a command that becomes the node's process by executing its
-        arguments, as `ip netns exec NAME` does."""
+        arguments, as `ip netns exec NAME` does. `keyring` secures the node."""
         self.number = number
         self.directory = directory
         self.log_path = directory / "node.log"
         self.process: subprocess.Popen[bytes] | None = None
         self.ready: ReadyInfo | None = None
-        self._options = list(options)
+        self.keyring = keyring
+        self._options = [*options, *(keyring.options if keyring else ())]
         self._listeners = (("--sql", sql), ("--rpc", rpc), ("--http", http))
         self._prefix = list(prefix)
         self._environment = {**os.environ, **environment} if environment else None
@@ -63,7 +69,14 @@ class LocalNode:
     @property
     def url(self) -> str:
         """Where SQL clients connect."""
-        return self.info.sql_url
+        return self.url_with()
+
+    def url_with(self, **parameters: str) -> str:
+        """The same with more of libpq's parameters."""
+        query = urlencode(
+            {**(self.keyring.parameters if self.keyring else {}), **parameters}, safe="/", quote_via=quote
+        )
+        return f"{self.info.sql_url}?{query}" if query else self.info.sql_url
 
     @property
     def info(self) -> ReadyInfo:
@@ -122,7 +135,10 @@ class LocalNode:
 
     def status(self) -> dict[str, Any]:
         """What its /status page says; `OSError` if the node does not answer."""
-        with urlopen(f"http://{self.info.http}/status", timeout=STATUS_TIMEOUT_S) as answer:
+        scheme, context = ("https", self.keyring.monitoring) if self.keyring else ("http", None)
+        with urlopen(
+            f"{scheme}://{self.info.http}/status", timeout=STATUS_TIMEOUT_S, context=context
+        ) as answer:
             return msgspec.json.decode(answer.read(), type=dict[str, Any])
 
     def kill(self) -> None:
@@ -180,8 +196,12 @@ def replicated(statuses: Sequence[Mapping[str, Any]]) -> bool:
 class LocalCluster:
     """Several node processes under one directory."""
 
-    def __init__(self, directory: Path, nodes: int, options: Sequence[str] = ()) -> None:
-        self.nodes = [LocalNode(i + 1, directory / f"node{i + 1}", options) for i in range(nodes)]
+    def __init__(
+        self, directory: Path, nodes: int, options: Sequence[str] = (), keyring: Keyring | None = None
+    ) -> None:
+        self.nodes = [
+            LocalNode(i + 1, directory / f"node{i + 1}", options, keyring=keyring) for i in range(nodes)
+        ]
 
     def start(self) -> None:
         """Found the cluster with the first node, then let the others join at once."""

@@ -12,7 +12,7 @@ the
    same cluster. Frames of one connection arrive in order, none twice; those under way when it is lost may be lost.
 3. Of two incoming connections of one member the one of the older incarnation is refused or closed.
 
-It does not authenticate (TLS comes with a later issue) and knows nothing of what the frames mean. A paused or
+It knows nothing of what the frames mean. A paused or
 unplugged peer is found by the kernel (keep-alive, TCP_USER_TIMEOUT), a slow one by Raft. Driven by
 `txndb.server.peers.transport`.
 """
@@ -30,6 +30,7 @@ from txndb.cluster.wire.packets import PACKET_BYTES_MAX, PacketReader, encode_pa
 from txndb.errors import ProtocolError
 from txndb.ids import NodeId
 from txndb.limits import PEER_QUEUE_BYTES_MAX, UNIDENTIFIED_MAX
+from txndb.server.access.layer import TlsLayer
 from txndb.server.peers.handshake import (
     HANDSHAKE_BYTES_MAX,
     MAGIC,
@@ -41,6 +42,7 @@ from txndb.server.peers.handshake import (
     encode_hello,
     encode_welcome,
 )
+from txndb.tls.tunnel import Tunnel
 
 CONNECT_TIMEOUT_S: Final = 2.0
 HANDSHAKE_TIMEOUT_S: Final = 5.0
@@ -77,7 +79,9 @@ class Local:
         cluster_id: bytes,
         receiver: FrameReceiver,
         event: Callable[[str], None],
+        new_tunnel: Callable[[], Tunnel | None] = lambda: None,
     ) -> None:
+        self.new_tunnel = new_tunnel
         self.node = node
         self.incarnation = incarnation
         self.cluster_id = cluster_id
@@ -119,7 +123,8 @@ def acknowledges(transport: asyncio.Transport) -> bool:
 class _Outgoing(asyncio.Protocol):
     """One connection to a member, from the dial to its loss."""
 
-    def __init__(self, hello: Hello) -> None:
+    def __init__(self, hello: Hello, tunnel: Tunnel | None = None) -> None:
+        self._tunnel = tunnel
         loop = asyncio.get_running_loop()
         self.hello = hello
         self.welcome: asyncio.Future[Welcome] = loop.create_future()
@@ -134,6 +139,10 @@ class _Outgoing(asyncio.Protocol):
         self.transport = transport = cast(asyncio.Transport, transport)  # uvloop's is not a subclass
         tune_socket(transport)
         transport.set_write_buffer_limits(high=WRITE_HIGH_WATER_BYTES)
+        if self._tunnel is not None:
+            layer = TlsLayer(transport, self._tunnel, lambda why: self._fail(ProtocolError(f"TLS: {why}")))
+            layer.data_received(b"")  # who dials speaks first
+            self.transport = transport = layer
         transport.write(encode_hello(self.hello))
 
     def data_received(self, data: bytes) -> None:
@@ -306,7 +315,7 @@ class Peer:
         """Connect and shake hands; an error says what the other side objects to."""
         local = self._local
         hello = Hello(VERSION, local.cluster_id, local.node, local.incarnation, self.node)
-        connection = _Outgoing(hello)
+        connection = _Outgoing(hello, local.new_tunnel())
         host, port = parse_address(self.address)
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):

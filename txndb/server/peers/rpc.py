@@ -26,9 +26,9 @@ import asyncio
 import os
 import secrets
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
@@ -43,6 +43,10 @@ from txndb.cluster.wire.envelopes import (
 from txndb.errors import DamagedError, ProtocolError, TxndbError, UnavailableError
 from txndb.ids import NodeId
 from txndb.limits import FRAME_BYTES_MAX
+from txndb.tls.tunnel import NODE_NAME
+
+if TYPE_CHECKING:
+    from txndb.server.access.certificates import Certificates, Mutual
 
 STREAM_IDLE_S: Final = 15.0
 SILENT_CALLS_MAX: Final = 3
@@ -116,10 +120,18 @@ class RpcServer:
         }
         return self._grpc.method_handlers_generic_handler("txndb.Node", handlers)
 
-    async def start(self) -> str | tuple[str, int]:
-        """Listen; returns what asyncio connects to: a socket path (abstract) or (host, port)."""
+    async def start(self, private: Mutual | None = None) -> str | tuple[str, int]:
+        """Listen; returns what asyncio connects to: a socket path (abstract) or (host, port).
+
+        Every user of the machine can reach that address: with `private` only who has its keys is heard."""
         address = listen_address()
-        port = self._server.add_insecure_port(address)
+        if private is None:
+            port = self._server.add_insecure_port(address)
+        else:
+            keys = self._grpc.ssl_server_credentials(
+                [(private.key, private.chain)], private.roots, require_client_auth=True
+            )
+            port = self._server.add_secure_port(address, keys)
         await self.set_serving(False)
         await self._server.start()
         kind, _, name = address.partition(":")
@@ -191,7 +203,8 @@ class _Channel:
 class RpcClient:
     """Calls to other nodes, by address; one channel for each."""
 
-    def __init__(self) -> None:
+    def __init__(self, certificates: Callable[[], Certificates] | None = None) -> None:
+        self._certificates = certificates
         self._grpc = load_grpc()
         self._channels: dict[str, _Channel] = {}
         self._replaced: dict[_Channel, None] = {}
@@ -247,7 +260,7 @@ class RpcClient:
         """The channel to an address, for one call: grpc's errors come out as ours."""
         channel = self._channels.get(address)
         if channel is None:
-            channel = _Channel(self._grpc.aio.insecure_channel(address, options=_OPTIONS))
+            channel = _Channel(self._dial(address))
             self._channels[address] = channel
         channel.users += 1
         try:
@@ -267,6 +280,15 @@ class RpcClient:
                 del self._replaced[channel]
                 await channel.grpc.close()
 
+    def _dial(self, address: str) -> Any:
+        if self._certificates is None:
+            return self._grpc.aio.insecure_channel(address, options=_OPTIONS)
+        own = self._certificates().peers
+        keys = self._grpc.ssl_channel_credentials(own.roots, own.key, own.chain)
+        return self._grpc.aio.secure_channel(
+            address, keys, (*_OPTIONS, ("grpc.ssl_target_name_override", NODE_NAME))
+        )
+
     def _failure(self, address: str, channel: _Channel, error: Any) -> TxndbError:
         codes = self._grpc.StatusCode
         if error.code() == codes.DATA_LOSS:
@@ -279,7 +301,13 @@ class RpcClient:
         if error.code() == codes.UNAVAILABLE:
             # A channel that failed backs off by itself for up to two minutes; a fresh one dials at once.
             self._replace(address, channel)
-        return UnavailableError(f"no node answers at {address}", detail=str(error.details() or "")[:500])
+        detail = str(error.details() or "")[:500]
+        if "CERTIFICATE_VERIFY_FAILED" in detail:
+            return UnavailableError(
+                f"the certificate of {address} has expired or is of another authority", detail=detail
+            )
+        how = " with TLS" if self._certificates else ""
+        return UnavailableError(f"no node answers at {address}{how}", detail=detail)
 
     def _replace(self, address: str, channel: _Channel) -> None:
         """The next call gets a new channel; the calls that use the old one go on."""

@@ -10,6 +10,7 @@ Invariants:
 2. A splice reads from one side no faster than the other side takes it.
 3. At most `RPC_CONNECTIONS_MAX` connections are spliced; one more ends the one whose caller has been silent longest.
 4. Before `start` no frame and no call is accepted; calls by address work from the beginning.
+5. With certificates all of this happens inside TLS, and only after the caller has shown a node's certificate.
 
 Driven by `txndb.server.main`: `listen`, then the node's `start`, at the end `close`.
 """
@@ -17,29 +18,41 @@ Driven by `txndb.server.main`: `listen`, then the node's `start`, at the end `cl
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
+import ssl
 import time
 from collections.abc import AsyncIterator, Callable
-from typing import Final, cast
+from functools import partial
+from typing import TYPE_CHECKING, Final, cast
 
 from txndb.cluster.body import Receiver
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, UnavailableError
 from txndb.ids import NodeId
 from txndb.limits import RPC_CONNECTIONS_MAX, UNIDENTIFIED_MAX
+from txndb.server.access.layer import TlsLayer, host_of
+from txndb.server.logs import Seldom, quoted
 from txndb.server.peers.handshake import HTTP2_MAGIC, MAGIC
 from txndb.server.peers.links import Incoming, IncomingRegistry, Local, Peer
 from txndb.server.peers.rpc import RpcClient, RpcServer, SnapshotHead
+from txndb.tls.tunnel import HANDSHAKE, NODE_NAME, Tunnel
+
+if TYPE_CHECKING:
+    from txndb.server.access.certificates import Certificates
 
 IDENTIFY_TIMEOUT_S: Final = 5.0
 SPLICE_HIGH_WATER_BYTES: Final = 256 * 1024
 RPC_GRACE_S: Final = 0.5
 
+log = logging.getLogger(__name__)
+
 
 class _Splice(asyncio.Protocol):
     """One end of a spliced pair; what it receives goes out at the other end."""
 
-    def __init__(self, open_ends: set[_Splice]) -> None:
+    def __init__(self, open_ends: set[_Splice], tls: ssl.SSLContext | None = None) -> None:
+        self._tls = tls
         self.other: _Splice | None = None
         self.transport: asyncio.Transport | None = None
         self.closed = asyncio.Event()
@@ -56,7 +69,15 @@ class _Splice(asyncio.Protocol):
             self.pending.clear()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.attach(cast(asyncio.Transport, transport))
+        made = cast(asyncio.Transport, transport)
+        if self._tls is not None:
+            made = TlsLayer(
+                made,
+                Tunnel(self._tls, NODE_NAME),
+                partial(log.warning, "TLS to this node's own gRPC server: %s"),
+            )
+            made.data_received(b"")
+        self.attach(made)
 
     def data_received(self, data: bytes) -> None:
         self.heard_s = time.monotonic()
@@ -83,6 +104,10 @@ class _Splice(asyncio.Protocol):
             other.transport.close()
 
 
+def _no_node(tunnel: Tunnel) -> str:
+    return "" if tunnel.peer_is_node() else "its certificate is not a node's"
+
+
 class _Unidentified(asyncio.Protocol):
     """A fresh connection until its first four bytes are there."""
 
@@ -103,6 +128,9 @@ class _Unidentified(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         assert self._transport is not None
+        if self._owner.certificates is not None and not isinstance(self._transport, TlsLayer):
+            self._encrypt(self._transport, self._owner.certificates(), data)
+            return
         self._seen += data
         if len(self._seen) < len(MAGIC):
             return
@@ -113,9 +141,19 @@ class _Unidentified(asyncio.Protocol):
             incoming.data_received(self._seen)
         elif self._seen.startswith(HTTP2_MAGIC):
             self._owner.splice(self._transport, self._seen)
+        elif self._seen.startswith(HANDSHAKE):
+            self._owner.refuse(self._transport, "it speaks TLS, and this node has no --certs")
         else:
             self._owner.event("closed a connection to the --rpc address that is neither a peer's nor gRPC")
             self._transport.abort()
+
+    def _encrypt(self, transport: asyncio.Transport, certificates: Certificates, data: bytes) -> None:
+        refuse = partial(self._owner.refuse, transport)
+        if not data.startswith(HANDSHAKE):
+            refuse("it speaks no TLS, and this node has --certs")
+            return
+        self._transport = layer = TlsLayer(transport, Tunnel(certificates.peers.listening), refuse, _no_node)
+        layer.data_received(data)
 
     def connection_lost(self, error: Exception | None) -> None:
         self._settle()
@@ -129,8 +167,13 @@ class _Unidentified(asyncio.Protocol):
 class ServerTransport:
     """Frames between members and calls by address, over real sockets."""
 
-    def __init__(self, event: Callable[[str], None]) -> None:
+    def __init__(
+        self, event: Callable[[str], None], certificates: Callable[[], Certificates] | None = None
+    ) -> None:
         self.event = event
+        self.certificates = certificates
+        self._seldom = Seldom()
+        self._inner_tls: ssl.SSLContext | None = None
         self.unidentified: dict[_Unidentified, asyncio.Transport] = {}
         self.registry = IncomingRegistry(event, self._on_sign_of_life)
         self.peers: dict[NodeId, Peer] = {}
@@ -139,7 +182,7 @@ class ServerTransport:
         self._listener: asyncio.Server | None = None
         self._rpc_server: RpcServer | None = None
         self._rpc_address: str | tuple[str, int] = ""
-        self._rpc_client = RpcClient()
+        self._rpc_client = RpcClient(certificates)
         self._splices: set[asyncio.Task[None]] = set()
         self._callers: list[_Splice] = []
         self._open_ends: set[_Splice] = set()
@@ -148,7 +191,9 @@ class ServerTransport:
     async def listen(self, host: str, port: int) -> int:
         """Bind the node's one address; returns the port. Raises `OSError` when it cannot be bound."""
         self._rpc_server = RpcServer()
-        self._rpc_address = await self._rpc_server.start()
+        private = self.certificates().peers.private() if self.certificates else None
+        self._inner_tls = private.dialling if private else None
+        self._rpc_address = await self._rpc_server.start(private)
         loop = asyncio.get_running_loop()
         try:
             self._listener = await loop.create_server(lambda: _Unidentified(self), host, port)
@@ -159,7 +204,9 @@ class ServerTransport:
 
     def start(self, node: NodeId, incarnation: int, cluster_id: bytes, receiver: Receiver) -> None:
         """Begin to accept and make peer connections as this member."""
-        self._local = self.registry.local = Local(node, incarnation, cluster_id, receiver, self.event)
+        self._local = self.registry.local = Local(
+            node, incarnation, cluster_id, receiver, self.event, self._new_tunnel
+        )
         if self._rpc_server is not None:
             self._rpc_server.cluster_id = cluster_id
             self._rpc_server.node = node
@@ -243,6 +290,16 @@ class ServerTransport:
         if self._listener is not None:
             await self._listener.wait_closed()
 
+    def refuse(self, transport: asyncio.Transport, why: str) -> None:
+        """Hang up on a caller. A node that is set up wrongly calls several times a second, so it is said seldom."""
+        line = f"audit: TLS failed port=rpc host={host_of(transport)} reason={quoted(why)}"
+        if self._seldom.is_due(line):
+            self.event(line)
+        transport.abort()
+
+    def _new_tunnel(self) -> Tunnel | None:
+        return Tunnel(self.certificates().peers.dialling, NODE_NAME) if self.certificates else None
+
     def splice(self, transport: asyncio.Transport, seen: bytes) -> None:
         """Join a connection that speaks HTTP/2 to the gRPC server (invariants 2 and 3)."""
         self._callers = [caller for caller in self._callers if caller.other is not None]  # the rest hung up
@@ -251,7 +308,7 @@ class ServerTransport:
             self._callers.remove(silent)
             if silent.transport is not None:
                 silent.transport.abort()
-        outer, inner = _Splice(self._open_ends), _Splice(self._open_ends)
+        outer, inner = _Splice(self._open_ends), _Splice(self._open_ends, self._inner_tls)
         outer.other, inner.other = inner, outer
         self._callers.append(outer)
         transport.pause_reading()

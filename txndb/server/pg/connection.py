@@ -39,11 +39,11 @@ from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.server.pg.contract import NewSession, WireBound, WirePrepared, WireResult, WireSession
+from txndb.server.pg.login import Entrance
 from txndb.server.pg.shapes import Shape, Shapes
 from txndb.server.pg.startup import (
     error_response,
     greeting,
-    must_be_local,
     notice_response,
     session_options,
     too_many_clients,
@@ -70,10 +70,10 @@ class Server(Protocol):
 
     shapes: Shapes
     new_session: NewSession
-    trust_remote: bool
     draining: bool
     limits: NodeLimits
 
+    def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Entrance: ...
     def register(self, connection: PgConnection) -> tuple[int, int] | None: ...
     def unregister(self, process_id: int) -> None: ...
     def is_full(self) -> bool: ...
@@ -125,7 +125,7 @@ class PgConnection:
         self._peer = transport.get_extra_info("peername")
         loop = asyncio.get_running_loop()
         self._startup_timer = loop.call_later(self._limits.startup_us / 1e6, self._startup_over)
-        task = loop.create_task(self._serve())
+        task = loop.create_task(self._serve(self._server.entrance(self.stream, transport)))
         self._server.track(task, self)
         task.add_done_callback(self._ended)
 
@@ -181,10 +181,10 @@ class PgConnection:
 
     # the task
 
-    async def _serve(self) -> None:
+    async def _serve(self, entrance: Entrance) -> None:
         try:
             try:
-                if await self._start_up():
+                if await self._start_up(entrance):
                     await self._converse()
             except GoneError:
                 return
@@ -219,23 +219,17 @@ class PgConnection:
             self._end_with(error)
         self._out.append(error_response(error))
 
-    async def _start_up(self) -> bool:
+    async def _start_up(self, entrance: Entrance) -> bool:
         """Everything before the first ReadyForQuery. False when the connection was for something else or refused."""
-        while True:
-            message = await self.stream.next()
-            if isinstance(message, frontend.SSLRequest | frontend.GSSENCRequest):
-                self._out.append(b"N")
-                self.stream.flush()
-            elif isinstance(message, frontend.CancelRequest):
-                self._server.cancel(message.process_id, message.secret)
-                return False
-            else:
-                break
+        message = await entrance.first_message()
+        if isinstance(message, frontend.CancelRequest):
+            self._server.cancel(message.process_id, message.secret)
+            return False
         try:
             if isinstance(message, Malformed):
                 raise message.error
             assert isinstance(message, frontend.Startup)
-            await self._admit(message)
+            await self._admit(message, entrance)
         except TxndbError as error:
             self._out.append(error_response(error, "FATAL"))
             self.stream.flush()
@@ -245,22 +239,24 @@ class PgConnection:
         self.stream.flush()
         return True
 
-    async def _admit(self, message: frontend.Startup) -> None:
-        server = self._server
+    async def _admit(self, message: frontend.Startup, entrance: Entrance) -> None:
         user = message.parameters.get("user", "")
         if not user:
             raise sql_error("28000", "no PostgreSQL user name specified in startup packet")
-        if not server.trust_remote:
-            must_be_local(self._peer)
+        database, options, unknown = session_options(message.parameters)
+        if message.minor > 0 or unknown:
+            self._out.append(backend.negotiate_protocol_version(0, unknown))
+        async with entrance.logging_in(user, database):
+            await self._open_session(user, database, options)
+
+    async def _open_session(self, user: str, database: str, options: dict[str, str]) -> None:
+        server = self._server
         if server.draining:
             raise sql_error("57P03", "the database system is shutting down")
         place = server.register(self)
         if place is None:
             raise too_many_clients()
         self.process_id, self.secret = place
-        database, options, unknown = session_options(message.parameters)
-        if message.minor > 0 or unknown:
-            self._out.append(backend.negotiate_protocol_version(0, unknown))
         made = server.new_session(user, database, options)
         self._session = await made if inspect.isawaitable(made) else made
         self._session.process_id = self.process_id

@@ -6,12 +6,11 @@ connection of its own and is matched here by process id and secret (PostgreSQL 1
 Invariants:
 1. At most `connections` sessions; one more is refused with 53300 before a session is made. Of those that are not
    logged in yet there are at most as many again, and CANCELS_MAX more for cancel requests.
-2. Only loopback peers and in-process sockets are trusted without a password, unless the server was started with
-   `trust_remote` (the operator's `--insecure`).
+2. The `gate` decides who logs in. Without one, loopback peers are trusted, and with `trust_remote` all.
 3. After `drain` nobody new is let in, and each connection ends with 57P01 as soon as it is outside a transaction, at
    the latest after the timeout.
 
-It does not speak TLS yet: SSLRequest is answered N. Driven by asyncio; made by the node's start-up.
+Without `certificates` SSLRequest is answered N. Driven by asyncio; made by the node's start-up.
 """
 
 from __future__ import annotations
@@ -22,12 +21,19 @@ import secrets
 import socket
 from collections.abc import Callable
 from itertools import count
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from txndb.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
+from txndb.server.access.gate import Gate
+from txndb.server.access.rules import default_rules
 from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.contract import NewSession, TypeIO
+from txndb.server.pg.login import Entrance
 from txndb.server.pg.shapes import Shapes
+from txndb.server.pg.stream import PgStream
+
+if TYPE_CHECKING:
+    from txndb.server.access.certificates import Certificates
 
 BACKLOG: Final = 1024
 DEFAULT_LIMITS: Final = NodeLimits()
@@ -44,6 +50,8 @@ class PgServer:
         limits: NodeLimits = DEFAULT_LIMITS,
         trust_remote: bool = False,
         process_ids: Callable[[], int] | None = None,
+        gate: Gate | None = None,
+        certificates: Callable[[], Certificates] | None = None,
     ) -> None:
         if types is None:
             from txndb.server.pg.types import SqlTypeIO
@@ -52,7 +60,8 @@ class PgServer:
         self.new_session = new_session
         self.shapes = Shapes(types)
         self.limits = limits
-        self.trust_remote = trust_remote
+        self._gate = gate or Gate(default_rules(secured=False, trust_remote=trust_remote).copy)
+        self._certificates = certificates
         self.draining = False
         self._listener: asyncio.Server | None = None
         self._connections: dict[int, PgConnection] = {}
@@ -75,6 +84,9 @@ class PgServer:
     def connection_count(self) -> int:
         """Sessions open now."""
         return len(self._connections)
+
+    def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Entrance:
+        return Entrance(stream, transport, self._gate, self._certificates)
 
     def register(self, connection: PgConnection) -> tuple[int, int] | None:
         """Admit a connection: its process id and cancel secret, or None when there are too many."""

@@ -45,14 +45,6 @@ def tune_socket(sock: socket.socket | None) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _UNSENT_MS)
 
 
-def must_be_local(peer: object) -> None:
-    """28000 for a peer's address that other machines could have."""
-    if isinstance(peer, tuple):
-        host = str(peer[0])
-        if not (host.startswith("127.") or host in ("::1", "::ffff:127.0.0.1")):
-            raise sql_error("28000", f'no authentication method is configured for host "{host}"')
-
-
 def too_many_clients() -> TxndbError:
     """One connection more than the node serves."""
     return sql_error("53300", "sorry, too many clients already")

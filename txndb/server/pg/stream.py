@@ -16,6 +16,7 @@ import asyncio
 import logging
 import socket
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final, Protocol, cast
 
 from txndb import silence
@@ -24,6 +25,7 @@ from txndb.pgwire import backend, frontend
 from txndb.server.pg.clienttext import answers_out, converted, strings_in
 from txndb.server.pg.contract import WireBound
 from txndb.sql.types.encodings import Encoding
+from txndb.tls.tunnel import HANDSHAKE
 
 QUEUE_BYTES_MAX: Final = 1024 * 1024
 
@@ -70,6 +72,8 @@ class PgStream(asyncio.Protocol):
         self.gone = False
         self._encoding: Encoding | None = None
         self._next_look: asyncio.TimerHandle | None = None
+        self.on_handshake: Callable[[bytes], None] | None = None
+        """Takes the connection's first bytes if they begin TLS."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of asyncio's
@@ -93,6 +97,11 @@ class PgStream(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.gone:
             return
+        if self.on_handshake is not None:
+            on_handshake, self.on_handshake = self.on_handshake, None
+            if data.startswith(HANDSHAKE):
+                on_handshake(data)
+                return
         queue = self.queue
         queue.extend(self._parser.feed(data))
         self._queued_bytes += len(data)
@@ -133,6 +142,15 @@ class PgStream(asyncio.Protocol):
         """Let the reader look again whether it is to leave."""
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
+
+    @property
+    def has_input(self) -> bool:
+        """Whether anything has come that was not taken yet."""
+        return bool(self.queue or self._parser.buffered_bytes)
+
+    def write_to(self, transport: asyncio.Transport) -> None:
+        """TLS has come between this and the socket."""
+        self._transport = transport
 
     def trust(self) -> None:
         """The client has logged in: it may send long messages."""

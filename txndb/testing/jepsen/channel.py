@@ -12,6 +12,7 @@ from txndb.client import Error
 from txndb.client.dial import TcpDialer
 from txndb.client.loading import loader
 from txndb.client.prepared import PreparedStatements
+from txndb.client.protection import Protection
 from txndb.client.target import Target
 from txndb.client.values import BYTEA_OID, adapt
 from txndb.client.wire import Wire
@@ -50,9 +51,16 @@ class OwnChannel:
         self._statements = PreparedStatements()
 
     @classmethod
-    async def open(cls, host: str, port: int, database: str, rng: Random) -> Channel:
+    async def open(
+        cls, host: str, port: int, database: str, rng: Random, tls: dict[str, str] | None = None
+    ) -> Channel:
         """Log in."""
-        target = Target(((host, port),), database=database, connect_timeout_s=CONNECT_TIMEOUT_S)
+        target = Target(
+            ((host, port),),
+            database=database,
+            connect_timeout_s=CONNECT_TIMEOUT_S,
+            protection=Protection.of(tls or {}),
+        )
         return cls(await TcpDialer(target).open({}, Suspending()), rng.random() < 0.5)
 
     @property

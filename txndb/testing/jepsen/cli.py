@@ -78,6 +78,7 @@ def _nemeses(context: click.Context, parameter: click.Parameter, value: str) -> 
     type=click.Path(file_okay=False, path_type=Path),
     help="Where to keep everything.  [default: jepsen-runs/<date>]",
 )
+@click.option("--secure", is_flag=True, help="With TLS and logins everywhere.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object and nothing else.")
 def command(
     workloads: tuple[str, ...],
@@ -88,6 +89,7 @@ def command(
     seed: int,
     directory: Path | None,
     as_json: bool,
+    secure: bool,
 ) -> None:
     """Real node processes under real faults, judged by the simulator's checkers."""
     say = (lambda text: None) if as_json else click.echo
@@ -101,6 +103,7 @@ def command(
     rounds = plan_rounds(
         workloads, nemeses, missing, nodes=nodes, seconds=seconds, clients=clients, seed=seed
     )
+    rounds = [msgspec.structs.replace(one, secure=secure) for one in rounds]
     say(f"seed {seed}, {len(rounds)} rounds, kept in {where}")
     reports: list[RoundReport] = []
     try:

@@ -51,12 +51,14 @@ class Gateways(Protocol):
         """Number, host and port of every node that is meant to serve."""
 
 
-async def _open_channel(host: str, port: int, database: str, rng: Random) -> Channel:
+async def _open_channel(
+    host: str, port: int, database: str, rng: Random, tls: dict[str, str] | None = None
+) -> Channel:
     try:
         from txndb.testing.jepsen.libpq import LibpqChannel
     except ImportError:
-        return await OwnChannel.open(host, port, database, rng)
-    return await LibpqChannel.open(host, port, database, rng)
+        return await OwnChannel.open(host, port, database, rng, tls)
+    return await LibpqChannel.open(host, port, database, rng, tls)
 
 
 class WireConnection:
@@ -74,12 +76,17 @@ class WireConnection:
 
     @classmethod
     async def open(
-        cls, gateway: tuple[int, str, int], rng: Random, timeout_s: float, database: str = "defaultdb"
+        cls,
+        gateway: tuple[int, str, int],
+        rng: Random,
+        timeout_s: float,
+        database: str = "defaultdb",
+        tls: dict[str, str] | None = None,
     ) -> WireConnection:
         """Log in; `ConnectionLostError` when the node does not let us."""
         node, host, port = gateway
         try:
-            channel = await _open_channel(host, port, database, rng)
+            channel = await _open_channel(host, port, database, rng, tls)
         except Error as error:
             raise ConnectionLostError(f"node {node} does not serve: {error}") from error
         return cls(node, channel, timeout_s)
@@ -152,11 +159,13 @@ class WireClient(RecordingClient):
         timeout_s: float,
         began_s: float,
         locking: bool = False,
+        tls: dict[str, str] | None = None,
     ) -> None:
-        """`began_s`: the moment (monotonic) the history counts from."""
+        """`began_s`: the moment (monotonic) the history counts from. `tls`: libpq's parameters for it."""
         super().__init__(number, rng, history, count, clients=clients, locking=locking)
         self.doubts: list[Doubt] = []
         self._nodes = nodes
+        self._tls = tls
         self._gateway: WireConnection | None = None
         """The last connection, also after it was dropped."""
         self._timeout_s = timeout_s
@@ -166,7 +175,9 @@ class WireClient(RecordingClient):
         gateways = self._nodes.gateways()
         if not gateways:
             raise ConnectionLostError("no node serves")
-        self._gateway = await WireConnection.open(self.rng.choice(gateways), self.rng, self._timeout_s)
+        self._gateway = await WireConnection.open(
+            self.rng.choice(gateways), self.rng, self._timeout_s, tls=self._tls
+        )
         return self._gateway
 
     def _now_us(self) -> int:

@@ -33,6 +33,7 @@ from txndb.errors import DiskFullError, StoreError, UnavailableError
 from txndb.testing.cluster import faked_clock, write_offset
 from txndb.testing.jepsen.disk import SmallDisk
 from txndb.testing.jepsen.links import Links
+from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalNode
 
 _TRACE: Final = "Traceback "
@@ -74,6 +75,7 @@ class Setup(msgspec.Struct, frozen=True):
     error_us: int = 2_000
     faked_clocks: bool = False
     small_disks: frozenset[int] = frozenset()
+    secure: bool = False
 
 
 class Fleet:
@@ -88,6 +90,7 @@ class Fleet:
     ) -> None:
         self.directory = directory
         self.setup = setup
+        self.keyring = Keyring(directory / "certs") if setup.secure else None
         self.problems: list[str] = []
         self.links = make_links(self._pids)
         self._members: dict[int, Member] = {}
@@ -275,7 +278,8 @@ class Fleet:
     def _make(self, number: int) -> None:
         home = self.directory / f"node{number}"
         place = self.links.place(number)
-        own = [*place.options, "--advertise", place.advertise]
+        own = [option for option in place.options if not (self.keyring and option == "--insecure")]
+        own += ["--advertise", place.advertise]
         own += ["--clock", f"fixed:{self.setup.error_us}", "--drain-seconds", "5"]
         clock = home / "clock" if self.setup.faked_clocks else None
         environment = faked_clock(clock) if clock is not None else None
@@ -289,6 +293,7 @@ class Fleet:
             http=place.http,
             environment=environment,
             prefix=place.prefix,
+            keyring=self.keyring,
         )
         made = Member(number, process, place.advertise, disk=disk, clock=clock)
         # A new dictionary, for another thread may be going through the old one.

@@ -13,6 +13,7 @@ from random import Random
 from typing import Any, Final
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 from psycopg.pq import TransactionStatus
 
 from txndb.testing.jepsen.channel import CONNECT_TIMEOUT_S, Answer, Channel
@@ -29,10 +30,13 @@ class LibpqChannel:
         self._binary = binary
 
     @classmethod
-    async def open(cls, host: str, port: int, database: str, rng: Random) -> Channel:
+    async def open(
+        cls, host: str, port: int, database: str, rng: Random, tls: dict[str, str] | None = None
+    ) -> Channel:
         """Log in."""
         try:
             connection = await psycopg.AsyncConnection.connect(
+                make_conninfo("", **(tls or {})),
                 host=host,
                 port=port,
                 user="root",

@@ -77,6 +77,7 @@ class Round(msgspec.Struct, frozen=True):
     seconds: float
     seed: int
     skipped: dict[str, str] = {}
+    secure: bool = False
 
     @property
     def real_time(self) -> bool:
@@ -90,6 +91,7 @@ class Round(msgspec.Struct, frozen=True):
         return Setup(
             error_us=ERROR_US if moved else _TOGETHER_US,
             faked_clocks=moved,
+            secure=self.secure,
             small_disks=frozenset({small} if small else ()),
         )
 
@@ -258,6 +260,7 @@ class Runner:
             timeout_s=CLIENT_TIMEOUT_S,
             began_s=self._began_s,
             locking=not self.plan.real_time,
+            tls=fleet.keyring.parameters if fleet.keyring else None,
         )
 
     async def _work(self, client: WireClient) -> None:

@@ -1,0 +1,1 @@
+"""Who may reach a node: its certificates, the rules for clients, and the ways of logging in."""

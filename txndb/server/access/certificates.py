@@ -1,0 +1,114 @@
+"""The directory of `--certs`, as the TLS contexts of a node's three ports."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from txndb.server.access.watched import Watched
+from txndb.tls.authority import new_authority, new_node
+from txndb.tls.files import Identity, as_pem, end_point, read_certificates
+from txndb.tls.text import FileError, as_text, read_bytes
+from txndb.tls.tunnel import NODE_NAME, POSTGRESQL, Tunnel, reason_of
+
+_FILES: Final = (
+    "ca.crt",
+    "node.crt",
+    "node.key",
+    "server.crt",
+    "server.key",
+    "client-ca.crt",
+    "monitoring.token",
+)
+_FOR_EVER_DAYS: Final = 36500
+TOKEN_CHARS_MIN: Final = 16
+
+
+def _context(
+    own: Identity, roots: bytes, demand: ssl.VerifyMode, protocol: str, *, dials: bool = False
+) -> ssl.SSLContext:
+    # Not create_default_context, whose demands on certificates differ between versions of Python.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT if dials else ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+    if not dials:
+        context.num_tickets = 0  # each connection shows its certificate anew
+    context.verify_mode = demand
+    context.hostname_checks_common_name = False
+    context.load_verify_locations(cadata=roots.decode())
+    context.set_alpn_protocols([protocol])
+    own.show_in(context)
+    return context
+
+
+class Mutual:
+    """TLS in which both ends show a node's certificate."""
+
+    def __init__(self, own: Identity, roots: bytes) -> None:
+        self.roots, self.key, self.chain = roots, own.key_bytes(), as_pem(own.chain)
+        """In PEM, for gRPC."""
+        self.listening = _context(own, roots, ssl.CERT_REQUIRED, "h2")
+        self.dialling = _context(own, roots, ssl.CERT_REQUIRED, "h2", dials=True)
+
+    @classmethod
+    def private(cls) -> Mutual:
+        """One whose keys only this process has."""
+        authority = new_authority(_FOR_EVER_DAYS)
+        return cls(new_node(authority, (), _FOR_EVER_DAYS), as_pem(authority.chain))
+
+    def try_out(self) -> None:
+        """Shake hands with itself: `ssl.SSLError` says what every other node would."""
+        caller, listener = Tunnel(self.dialling, NODE_NAME), Tunnel(self.listening)
+        caller.shake(b"")
+        while not listener.shake(caller.owed()):
+            caller.shake(listener.owed())
+
+
+class Certificates:
+    """What the directory held at one moment. `FileError` if a node could not work with it."""
+
+    def __init__(self, directory: Path) -> None:
+        roots = read_certificates(directory / "ca.crt")
+        node = shown = Identity.read(directory / "node.crt", directory / "node.key")
+        try:
+            self.peers = Mutual(node, as_pem(roots))
+            self.peers.try_out()
+        except OSError as error:
+            raise FileError(
+                f"{directory / 'node.crt'} does not pass as a node's: {reason_of(error)}",
+                hint=f"It must be signed by ca.crt, for servers and clients, with the DNS name {NODE_NAME}.",
+            ) from None
+        if (directory / "server.crt").exists():
+            shown = Identity.read(directory / "server.crt", directory / "server.key")
+        apart = directory / "client-ca.crt"
+        of_clients = as_pem(read_certificates(apart) if apart.exists() else roots)
+        try:
+            self.sql = _context(shown, of_clients, ssl.CERT_OPTIONAL, POSTGRESQL)
+            self.http = _context(shown, of_clients, ssl.CERT_OPTIONAL, "http/1.1")
+        except OSError as error:
+            raise FileError(f"cannot use {directory / 'server.crt'}: {reason_of(error)}") from None
+        self.end_point = end_point(shown.chain[0].public_bytes(Encoding.DER))
+        self.token = _token(directory / "monitoring.token")
+        issuers = [root for root in roots if root.subject == node.chain[-1].issuer]
+        self.expires_s = min(
+            one.not_valid_after_utc.timestamp() for one in (*node.chain, *shown.chain, *issuers)
+        )
+
+
+def _token(path: Path) -> str:
+    if not path.exists():
+        return ""
+    token = as_text(read_bytes(path, secret=True), path).strip()
+    if len(token) < TOKEN_CHARS_MIN or not (token.isascii() and token.isprintable()):
+        raise FileError(f"{path} must hold one line of at least {TOKEN_CHARS_MIN} ASCII characters")
+    return token
+
+
+def watch_certificates(directory: Path, event: Callable[[str], None]) -> Watched[Certificates]:
+    return Watched(
+        "certificates", [directory / name for name in _FILES], lambda: Certificates(directory), event
+    )

@@ -1,0 +1,164 @@
+"""Which client logs in how: the lines of a pg_hba.conf (PostgreSQL 15 documentation, 21.1).
+
+The first line that fits decides, and without one the client is refused. What is not understood is an error and never
+passed over: a line that is left out could let somebody in.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from pathlib import Path
+from typing import Final
+
+from txndb.tls.text import FileError, as_text, read_bytes
+
+_LOOPBACK: Final = "host all all 127.0.0.0/8 trust\nhost all all ::1/128 trust\n"
+_KINDS: Final[dict[str, tuple[bool, ...]]] = {
+    "host": (False, True),
+    "hostnogssenc": (False, True),
+    "hostssl": (True,),
+    "hostnossl": (False,),
+}
+_NEVER_MET: Final = ("local", "hostgssenc")
+_METHODS: Final = ("trust", "reject", "scram-sha-256", "md5", "password", "cert", "cert-or-scram")
+_NAME: Final = r'(?:"[^"]*"|[^\s",#])+'
+_FIELD: Final = re.compile(rf"({_NAME}(?:,\s*{_NAME})*)|(#.*)|\S")
+
+
+@dataclass(frozen=True)
+class Client:
+    """What is known of one before it has proved anything. `certified`: the name in its certificate, if it has one."""
+
+    user: str
+    database: str
+    host: str
+    encrypted: bool = False
+    certified: str | None = None
+
+
+@dataclass(frozen=True)
+class Rule:
+    """One line. Names keep their quotes, which take the meaning from a key word."""
+
+    encrypted: tuple[bool, ...]
+    databases: list[str]
+    users: list[str]
+    network: IPv4Network | IPv6Network | None
+    method: str
+    clientcert: str
+
+    @property
+    def needs_memberships(self) -> bool:
+        return any(name[0] == "+" for name in self.users) or bool(
+            {"samerole", "samegroup"} & {*self.databases}
+        )
+
+    def fits(self, client: Client, member_of: frozenset[str]) -> bool:
+        words = {"all": True, "sameuser": client.database == client.user, "replication": False}
+        words["samerole"] = words["samegroup"] = client.database in member_of
+        return (
+            client.encrypted in self.encrypted
+            and self._covers(client.host)
+            and any(words.get(name, _bare(name) == client.database) for name in self.databases)
+            and any(
+                _bare(name[1:]) in member_of
+                if name[0] == "+"
+                else name == "all" or _bare(name) == client.user
+                for name in self.users
+            )
+        )
+
+    def _covers(self, host: str) -> bool:
+        if self.network is None:
+            return True
+        address = ip_address(host)
+        return ((isinstance(address, IPv6Address) and address.ipv4_mapped) or address) in self.network
+
+
+def _bare(name: str) -> str:
+    return re.sub(r'"((?:[^"]|"")*)"', lambda quoted: quoted[1].replace('""', '"'), name)
+
+
+def default_rules(*, secured: bool, trust_remote: bool) -> list[Rule]:
+    others = (
+        "hostssl all all all cert-or-scram" if secured else "host all all all trust" if trust_remote else ""
+    )
+    return parse_rules(_LOOPBACK + others, "the default")
+
+
+def read_rules(path: Path) -> list[Rule]:
+    return parse_rules(as_text(read_bytes(path), path), str(path))
+
+
+def parse_rules(text: str, source: str) -> list[Rule]:
+    rules = []
+    begun = ""
+    for number, line in enumerate([*text.split("\n"), ""], 1):
+        if line.endswith("\\"):
+            begun += line[:-1]
+            continue
+        try:
+            fields, begun = list(_fields(begun + line)), ""
+            if fields and fields[0] not in _NEVER_MET:
+                rules.append(_rule(fields))
+        except ValueError as error:
+            raise FileError(f"{source}, line {number}: {error}") from None
+    if not rules:
+        raise FileError(f"{source} has no host line: nobody could log in")
+    return rules
+
+
+def _fields(line: str) -> Iterator[str]:
+    for found in _FIELD.finditer(line):
+        if found[1]:
+            yield found[1]
+        elif not found[2]:
+            raise ValueError(
+                "a quote is not closed" if found[0] == '"' else "a comma must stand between names"
+            )
+
+
+def _rule(fields: list[str]) -> Rule:
+    if fields[0] not in _KINDS:
+        raise ValueError(f'invalid connection type "{fields[0]}"')
+    if len(fields) < 5:
+        raise ValueError("expected TYPE DATABASE USER ADDRESS METHOD")
+    kind, databases, users, address, *rest = fields
+    mask = rest.pop(0) if address != "all" and "/" not in address and len(rest) > 1 else ""
+    network = None if address == "all" else _network(_bare(address), mask)
+    method, *options = map(_bare, rest)
+    if method not in _METHODS:
+        raise ValueError(f'the method "{method}" is none of {", ".join(_METHODS)}')
+    clientcert = ""
+    for option in options:
+        if option not in ("clientcert=verify-ca", "clientcert=verify-full"):
+            raise ValueError(
+                f'the option "{option}" is neither clientcert=verify-ca nor clientcert=verify-full'
+            )
+        clientcert = option.partition("=")[2]
+    if (clientcert or method == "cert") and kind != "hostssl":
+        raise ValueError("only a hostssl line can demand a certificate")
+    return Rule(_KINDS[kind], _names(databases), _names(users), network, method, clientcert)
+
+
+def _names(field: str) -> list[str]:
+    names: list[str] = re.findall(_NAME, field)
+    for name in names:
+        if name.startswith(("@", "/", '"/')):
+            raise ValueError(f"{name}: files of names and regular expressions are not supported")
+    return names
+
+
+def _network(address: str, mask: str) -> IPv4Network | IPv6Network:
+    with contextlib.suppress(ValueError):
+        if "/" in address:
+            return ip_network(address, strict=False)
+        bits = ip_address(mask)
+        network = ip_network(f"{address}/{int(bits).bit_count()}", strict=False)
+        if network.netmask == bits:
+            return network
+    raise ValueError(f'"{address}" is neither all, nor an IP address with a mask such as 10.0.0.0/8')

@@ -1,0 +1,71 @@
+"""The server's half of SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677), without I/O.
+
+The library scramp cannot serve: it refuses the empty user name that libpq sends.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+import secrets
+from base64 import b64decode, b64encode
+from typing import Final
+
+from txndb.errors import ProtocolError, sql_error
+from txndb.sql.catalog.rights.verifiers import Verifier
+
+_PLAIN: Final = b"SCRAM-SHA-256"
+_BOUND: Final = b"SCRAM-SHA-256-PLUS"
+_FIRST: Final = re.compile(rb"((?:n|y|p=tls-server-end-point),,)(n=[^,]*,r=([!-+\--~]+)(?:,.*)?)")
+_FINAL: Final = re.compile(rb"(c=([^,]*),r=([^,]*)(?:,.*)?),p=([A-Za-z0-9+/]{43}=)")
+
+
+class Exchange:
+    """`offer`, `challenge`, `confirm`, in this order. `end_point`: what this connection can be bound to."""
+
+    def __init__(self, verifier: Verifier, end_point: bytes | None) -> None:
+        self._verifier = verifier
+        self._end_point = end_point or b""
+        self._offered = (_BOUND, _PLAIN) if end_point else (_PLAIN,)
+        self._binding = self._nonce = self._said = b""
+        self.mechanism = b""
+
+    def offer(self) -> bytes:
+        return b"\0".join(self._offered) + b"\0\0"
+
+    def challenge(self, initial: bytes) -> bytes:
+        self.mechanism, _, rest = initial.partition(b"\0")
+        if self.mechanism not in self._offered:
+            raise ProtocolError("client selected an invalid SASL authentication mechanism")
+        first, bound = _FIRST.fullmatch(rest, 4), self.mechanism == _BOUND
+        if not first or int.from_bytes(rest[:4]) != len(first[0]) or first[1].startswith(b"p") != bound:
+            raise ProtocolError("malformed SCRAM message")
+        if (
+            first[1] == b"y,," and self._end_point
+        ):  # the client would have bound it: the offer was changed on the way
+            raise sql_error("28000", "SCRAM channel binding negotiation error")
+        self._binding = b64encode(first[1] + (self._end_point if bound else b""))
+        self._nonce = first[3] + b64encode(secrets.token_bytes(18))
+        challenge = b"r=%b,s=%b,i=%d" % (
+            self._nonce,
+            b64encode(self._verifier.salt),
+            self._verifier.iterations,
+        )
+        self._said = b"%b,%b," % (first[2], challenge)
+        return challenge
+
+    def confirm(self, response: bytes) -> bytes | None:
+        """The server's own proof; None if the client's is wrong."""
+        final = _FINAL.fullmatch(response)
+        if not final or final[3] != self._nonce:
+            raise ProtocolError("malformed SCRAM message")
+        if final[2] != self._binding:
+            raise sql_error("28000", "SCRAM channel binding check failed")
+        said, stored = self._said + final[1], self._verifier.stored_key
+        key = bytes(
+            a ^ b for a, b in zip(b64decode(final[4]), hmac.digest(stored, said, "sha256"), strict=True)
+        )
+        if not hmac.compare_digest(hashlib.sha256(key).digest(), stored):
+            return None
+        return b"v=" + b64encode(hmac.digest(self._verifier.server_key, said, "sha256"))

@@ -1,0 +1,58 @@
+"""What `--certs`, `--hba` and `--insecure` make of a node."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import socket
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from txndb.errors import TxndbError
+from txndb.server.access.gate import Gate
+from txndb.server.access.rules import default_rules, read_rules
+from txndb.server.access.watched import Watched
+from txndb.server.config import ServerConfig
+
+if TYPE_CHECKING:
+    from txndb.cluster.node import Node
+    from txndb.server.access.certificates import Certificates
+
+
+class Access:
+    """Made before anything is opened, so that a bad file stops the start and leaves nothing behind."""
+
+    def __init__(self, config: ServerConfig, event: Callable[[str], None]) -> None:
+        self._event = event
+        self._guarded = bool(config.certs or config.hba)
+        self.certificates: Callable[[], Certificates] | None = None
+        if config.certs is not None:
+            from txndb.server.access.certificates import watch_certificates
+
+            self.certificates = watch_certificates(config.certs, event).now
+        if hba := config.hba:
+            self._rules = Watched("rules", [hba], lambda: read_rules(hba), event).now
+        else:
+            self._rules = default_rules(secured=bool(config.certs), trust_remote=config.insecure).copy
+
+    def gate(self, node: Node) -> Gate:
+        return Gate(self._rules, node.sql.find_login, self._event, node.cluster_id, tells_all=self._guarded)
+
+    def metrics(self, gate: Gate) -> dict[str, float]:
+        found = {"txndb_logins_refused_total": float(gate.refusals)}
+        if self.certificates is not None:
+            found["txndb_certificate_seconds_left"] = self.certificates().expires_s - time.time()
+        return found
+
+    async def advise(self, gate: Gate, address: str) -> None:
+        """Tell how root gets its first password, while it has none."""
+        address = re.sub(r"^(0\.0\.0\.0|\[::\])", socket.gethostname(), address)
+        with contextlib.suppress(TxndbError):  # without a quorum nobody could follow the advice
+            root = await gate.find("root")
+            if root is not None and root.verifier is None:
+                self._event(
+                    "root has no password yet. Where the authority is, run: txndb cert client root && txndb sql "
+                    f"'txndb://root@{address}?sslmode=verify-ca&sslrootcert=certs/ca.crt"
+                    "&sslcert=certs/client.root.crt&sslkey=certs/client.root.key' -e '\\password'"
+                )

@@ -1,0 +1,53 @@
+"""What is made from files, and made anew when it is needed after they have changed."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+from txndb.tls.text import FileError
+
+T = TypeVar("T")
+RETRY_S: Final = 1.0
+"""Files that failed may become good without a change: a certificate's time comes."""
+
+
+def _stamp(path: Path) -> object:
+    try:
+        facts = path.stat()
+    except OSError:
+        return None
+    return facts.st_ino, facts.st_ctime_ns, facts.st_size
+
+
+class Watched(Generic[T]):
+    """Bad files are a `FileError` at the start. Later they are logged once, and the last good ones stay in force."""
+
+    def __init__(
+        self, what: str, paths: Sequence[Path], make: Callable[[], T], event: Callable[[str], None]
+    ) -> None:
+        self._what = what
+        self._paths = paths
+        self._make = make
+        self._event = event
+        self._stamps = [_stamp(path) for path in paths]
+        self._value = make()
+        self._complaint = ""
+        self._retry_s = 0.0
+
+    def now(self) -> T:
+        stamps = [_stamp(path) for path in self._paths]
+        if stamps != self._stamps or (self._complaint and time.monotonic() > self._retry_s):
+            self._stamps = stamps
+            try:
+                self._value = self._make()
+            except FileError as error:
+                if error.message != self._complaint:
+                    self._event(f"{error.message}; the {self._what} stay as they were")
+                self._complaint, self._retry_s = error.message, time.monotonic() + RETRY_S
+            else:
+                self._complaint = ""
+                self._event(f"reloaded the {self._what}")
+        return self._value

@@ -1,0 +1,102 @@
+"""The login of the http port of a secured node. Only /healthz is open, also without TLS, for probes.
+
+Monitoring's token and certificate need no catalogue, so figures can be read while the cluster has no quorum. `trust`
+counts for nothing here: a proxy on the node's machine would make everybody local.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from base64 import b64decode
+from collections.abc import Callable
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from txndb.errors import TxndbError, sql_error
+from txndb.server.access.gate import Gate
+from txndb.server.access.rules import Client
+from txndb.server.logs import Seldom
+from txndb.tls.tunnel import Tunnel
+
+MONITORING: Final = "monitoring"
+LOOKUP_S: Final = 5.0
+ITERATIONS_MAX: Final = 100_000
+"""Here the node does the hashing, and a role may choose its own verifier."""
+_FIGURES: Final = ("/metrics", "/status")
+
+
+def _ask(why: str) -> Response:
+    return PlainTextResponse(f"{why}\n", 401, {"WWW-Authenticate": 'Basic realm="txndb", charset="UTF-8"'})
+
+
+class WebLogin:
+    """Stands before all pages. A connection with TLS has its `Tunnel` in the scope's state."""
+
+    def __init__(self, pages: ASGIApp, gate: Gate, token: Callable[[], str]) -> None:
+        self._pages = pages
+        self._gate = gate
+        self._token = token
+        self._seldom = Seldom()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        refusal = None if scope["path"] == "/healthz" else await self._refusal(Request(scope))
+        await (refusal or self._pages)(scope, receive, send)
+
+    async def _refusal(self, request: Request) -> Response | None:
+        tunnel: Tunnel | None = request["state"].get("tunnel")
+        if tunnel is None or request.client is None:
+            return PlainTextResponse("this node is secured: use https://\n", 403)
+        certified = tunnel.peer_name()
+        scheme, _, secret = request.headers.get("authorization", "").partition(" ")
+        scheme, user, password = scheme.lower(), certified or "", ""
+        if request["path"] in _FIGURES and (
+            certified == MONITORING or (scheme == "bearer" and self._is_token(secret))
+        ):
+            return None
+        if scheme == "basic":
+            try:
+                user, _, password = b64decode(secret).decode().partition(":")
+            except ValueError:
+                return _ask("the Authorization header is malformed")
+        client = Client(user, "http", request.client.host, True, certified)
+        if not user and scheme != "bearer":
+            return _ask("log in with a role's password or certificate")
+        try:
+            await self._log_in(client, password)
+        except TxndbError as error:
+            self._gate.refused("http", client, error)
+            if error.code.startswith("28"):
+                return _ask(error.message)
+            return PlainTextResponse(f"{error.message}\n", 403 if error.code == "42501" else 503)
+        return None
+
+    def _is_token(self, given: str) -> bool:
+        token = self._token()
+        return bool(token) and hmac.compare_digest(given.encode(), token.encode())
+
+    async def _log_in(self, client: Client, password: str) -> None:
+        gate = self._gate
+        if not client.user:
+            raise sql_error("28000", "the token is wrong, or not for this page")
+        try:
+            async with asyncio.timeout(LOOKUP_S):
+                method = await gate.method_for(client, may_trust=False)
+                login = await gate.find(client.user)
+        except TimeoutError:
+            raise sql_error("57P03", "roles cannot be read now; monitoring still gets /status") from None
+        if method == "password":
+            verifier = gate.verifier_of(client.user, login)
+            proved = verifier.iterations <= ITERATIONS_MAX and await asyncio.to_thread(
+                verifier.matches, password
+            )
+            await gate.judge(client, login, proved=proved)
+        if login is None or not login.may_log_in:
+            raise sql_error("28000", f'role "{client.user}" is not permitted to log in')
+        if not (login.superuser or "pg_monitor" in login.member_of):
+            raise sql_error("42501", "these pages are for superusers and members of pg_monitor")
+        if self._seldom.is_due(client):  # a browser logs in anew with each request
+            gate.admitted("http", client, method)

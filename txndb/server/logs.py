@@ -1,0 +1,51 @@
+"""Keeping a log readable whatever clients call themselves: one event is one line, and no terminal obeys it."""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import time
+from typing import Any, Final
+
+QUOTED_CHARS_MAX: Final = 300
+AGAIN_S: Final = 60.0
+KINDS_MAX: Final = 256
+
+
+def one_line(text: str) -> str:
+    if text.isprintable():
+        return text
+    return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in text)
+
+
+def quoted(text: str) -> str:
+    """As a JSON string, so that it cannot pose as the next field."""
+    return json.dumps(text[:QUOTED_CHARS_MAX], ensure_ascii=False)
+
+
+class LineFormatter(logging.Formatter):
+    """For `logging`. A traceback keeps its lines, but none of them begins like an event."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        return one_line(super().formatMessage(record))
+
+    def formatException(self, error: Any) -> str:
+        lines = super().formatException(error).split("\n")
+        return "\n".join(re.sub(r"^(?=\d)", "  ", one_line(line)) for line in lines)
+
+
+class Seldom:
+    """For what happens again and again, and is worth a line a minute."""
+
+    def __init__(self) -> None:
+        self._said_s: dict[object, float] = {}
+
+    def is_due(self, what: object) -> bool:
+        now_s = time.monotonic()
+        if what in self._said_s and now_s - self._said_s[what] < AGAIN_S:
+            return False
+        if len(self._said_s) >= KINDS_MAX:
+            self._said_s.clear()
+        self._said_s[what] = now_s
+        return True

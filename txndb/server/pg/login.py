@@ -1,0 +1,124 @@
+"""A connection until its client is known: TLS in both of PostgreSQL's ways, then the proof that the rules demand."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from txndb.errors import ProtocolError, TxndbError
+from txndb.pgwire import backend, frontend
+from txndb.pgwire.framing import Malformed
+from txndb.server.access.gate import Gate
+from txndb.server.access.layer import TlsLayer, host_of
+from txndb.server.access.rules import Client
+from txndb.server.access.scram import Exchange
+from txndb.server.pg.stream import GoneError, PgStream
+from txndb.tls.tunnel import POSTGRESQL, Tunnel
+
+if TYPE_CHECKING:
+    from txndb.server.access.certificates import Certificates
+
+_SASL: Final = 10
+_SASL_CONTINUE: Final = 11
+_SASL_FINAL: Final = 12
+
+
+def _other_protocol(tunnel: Tunnel) -> str:
+    """Else a client of another service with the same certificate could be led here."""
+    return "" if tunnel.session.selected_alpn_protocol() == POSTGRESQL else "direct TLS needs ALPN postgresql"
+
+
+class Entrance:
+    """Of one connection."""
+
+    def __init__(
+        self,
+        stream: PgStream,
+        transport: asyncio.Transport,
+        gate: Gate,
+        certificates: Callable[[], Certificates] | None,
+    ) -> None:
+        self._stream = stream
+        self._transport = transport
+        self._gate = gate
+        self._certificates = certificates
+        self._host = host_of(transport)
+        self._in_process = transport.get_extra_info("socket").family == socket.AF_UNIX
+        self._tunnel: Tunnel | None = None
+        self._end_point: bytes | None = None
+        if certificates is not None:
+            stream.on_handshake = lambda data: self._encrypt(_other_protocol).data_received(data)
+
+    async def first_message(self) -> Any:
+        """The first that is no request for encryption."""
+        stream = self._stream
+        asked = set()
+        while isinstance(message := await stream.next(), frontend.SSLRequest | frontend.GSSENCRequest):
+            if self._tunnel is not None or message in asked:
+                return Malformed(ProtocolError("encryption was negotiated already"), True)
+            asked.add(message)
+            granted = self._certificates is not None and isinstance(message, frontend.SSLRequest)
+            if granted and stream.has_input:  # anybody on the way could have written it
+                return Malformed(ProtocolError("received unencrypted data after SSL request"), True)
+            stream.out.append(b"S" if granted else b"N")
+            stream.flush()
+            if self._transport.is_closing():
+                raise GoneError
+            if granted:
+                self._encrypt()
+        return message
+
+    def _encrypt(self, objection: Callable[[Tunnel], str] = lambda _: "") -> TlsLayer:
+        assert self._certificates is not None
+        certificates = self._certificates()
+        self._tunnel, self._end_point = Tunnel(certificates.sql), certificates.end_point
+        layer = TlsLayer(
+            self._transport, self._tunnel, partial(self._gate.tls_failed, "sql", self._host), objection
+        )
+        self._stream.write_to(layer)
+        return layer
+
+    @asynccontextmanager
+    async def logging_in(self, user: str, database: str) -> AsyncIterator[None]:
+        """Entered when the client has proved who it is. What is done inside may still refuse it; the log says so."""
+        tunnel = self._tunnel
+        if self._transport.is_closing() or not (self._host or self._in_process):
+            raise GoneError
+        client = Client(
+            user, database, self._host, tunnel is not None, tunnel.peer_name() if tunnel else None
+        )
+        try:
+            method = await self._prove(client)
+            yield
+        except TxndbError as error:
+            self._gate.refused("sql", client, error)
+            raise
+        self._gate.admitted("sql", client, method)
+
+    async def _prove(self, client: Client) -> str:
+        gate = self._gate
+        method = "trust" if self._in_process else await gate.method_for(client)
+        if method != "password":
+            return method
+        login = await gate.find(client.user)
+        exchange = Exchange(gate.verifier_of(client.user, login), self._end_point)
+        challenge = exchange.challenge(await self._ask(_SASL, exchange.offer()))
+        signature = exchange.confirm(await self._ask(_SASL_CONTINUE, challenge))
+        await gate.judge(client, login, proved=signature is not None)
+        assert signature is not None
+        self._stream.out.append(backend.authentication(_SASL_FINAL, signature))
+        return exchange.mechanism.decode().lower()
+
+    async def _ask(self, code: int, data: bytes) -> bytes:
+        self._stream.out.append(backend.authentication(code, data))
+        self._stream.flush()
+        reply = await self._stream.next()
+        if isinstance(reply, frontend.Terminate):  # it has no password, and goes to ask its user
+            raise GoneError
+        if not isinstance(reply, frontend.Password):
+            raise ProtocolError("expected SASL response")
+        return reply.data

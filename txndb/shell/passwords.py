@@ -1,0 +1,52 @@
+"""Passwords at the terminal: asked for without an echo, and changed without being sent."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import sys
+from functools import partial
+
+import click
+
+from txndb.client import Connection, InterfaceError, connect
+from txndb.shell.arguments import Misuse
+from txndb.shell.script import decoded
+
+
+def log_in(target: str, *, autocommit: bool = True) -> Connection:
+    """Connect. If the server wants a password and there is none, take PGPASSWORD or ask."""
+    attempt = partial(connect, target, autocommit=autocommit, application_name="txndb sql")
+    try:
+        return attempt()
+    except InterfaceError as error:
+        if error.sqlstate != "28P01" or not (os.environ.get("PGPASSWORD") or sys.stdin.isatty()):
+            raise
+    return attempt(password=os.environ.get("PGPASSWORD") or _ask("Password"))
+
+
+def _ask(what: str) -> str:
+    return str(click.prompt(what, hide_input=True, err=True))
+
+
+def change_password(conn: Connection, role: str) -> None:
+    """Of the role, or of the current one. Without a terminal the password is the next line of standard input."""
+    from txndb.sql.catalog.rights.verifiers import SALT_BYTES, Verifier
+
+    password = _new_password()
+    if not password:
+        raise Misuse("no password was given")
+    name = '"' + role.replace('"', '""') + '"' if role else "CURRENT_USER"
+    conn.execute(f"ALTER ROLE {name} PASSWORD '{Verifier.of(password, secrets.token_bytes(SALT_BYTES))}'")
+
+
+def _new_password() -> str:
+    if not sys.stdin.isatty():
+        return next(iter(decoded(sys.stdin.buffer, "<stdin>")), "").rstrip("\r\n")
+    try:
+        password = _ask("New password")
+        if password != _ask("Again"):
+            raise Misuse("the passwords differ")
+    except click.Abort:
+        return ""
+    return password

@@ -1,0 +1,42 @@
+"""Certificates for a cluster that lives for one run. Nobody is trusted without one, on loopback neither."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+from typing import Final
+
+from txndb.server.access.certificates import Certificates
+from txndb.tls.authority import files_of, new_authority, new_client, new_node, save
+from txndb.tls.files import as_pem
+
+DAYS: Final = 365
+
+
+class Keyring:
+    """Fills a directory. `options` are for `txndb start`, `parameters` for root's clients, `monitoring` for https."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory = directory.absolute()
+        self.authority = authority = new_authority(DAYS)
+        monitoring = new_client(authority, "monitoring", DAYS)
+        save(
+            directory, {"ca.crt": as_pem(authority.chain), "hba.conf": b"hostssl all all all cert-or-scram\n"}
+        )
+        save(directory, files_of(new_node(authority, (), DAYS), "node"))
+        save(directory, files_of(new_client(authority, "root", DAYS), "client.root"))
+        self.options = ("--certs", str(directory), "--hba", str(directory / "hba.conf"))
+        # Addresses are not known yet, and this authority signs for no other server: names need no check.
+        self.parameters = {
+            "sslmode": "verify-ca",
+            "sslrootcert": str(directory / "ca.crt"),
+            "sslcert": str(directory / "client.root.crt"),
+            "sslkey": str(directory / "client.root.key"),
+        }
+        self.monitoring = ssl.create_default_context(cafile=directory / "ca.crt")
+        self.monitoring.check_hostname = False
+        monitoring.show_in(self.monitoring)
+
+    def certificates(self) -> Certificates:
+        """To call nodes as one of them."""
+        return Certificates(self.directory)
