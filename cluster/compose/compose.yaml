@@ -1,6 +1,8 @@
 # Three nodes on one host: docker compose -f cluster/compose/compose.yaml up --build
-# Then: psql postgresql://root@127.0.0.1:7432/defaultdb
-# The network between the containers is private, so --insecure; SQL is published on the host's loopback only.
+# Then, with the same -f:
+#   docker compose exec node1 txndb sql -e '\password'
+#   docker compose cp node1:/certs/ca.crt .
+#   psql 'postgresql://root@127.0.0.1:7432/defaultdb?sslmode=verify-full&sslrootcert=ca.crt'
 # No node depends on another's health: after a full stop none is healthy alone.
 name: txndb
 
@@ -11,25 +13,36 @@ x-node: &node
     dockerfile: cluster/compose/Dockerfile
   restart: unless-stopped
   stop_grace_period: 30s
+  depends_on: { certs: { condition: service_completed_successfully } }
 
 services:
+  certs: # makes the authority once, and renews the nodes' certificate at each `up`
+    <<: *node
+    restart: "no"
+    depends_on: {}
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        [ -e /ca/ca.key ] || txndb cert ca --ca /ca
+        txndb cert node node1 node2 node3 --ca /ca --out /certs --renew
+    volumes: ["ca:/ca", "certs:/certs"]
   node1:
     <<: *node
     hostname: node1
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --insecure
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node1:7433 --certs /certs
     ports: ["127.0.0.1:7432:7432", "127.0.0.1:7480:7480"]
-    volumes: ["node1:/data"]
+    volumes: ["node1:/data", "certs:/certs:ro"]
   node2:
     <<: *node
     hostname: node2
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node2:7433 --join node1:7433 --insecure
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node2:7433 --join node1:7433 --certs /certs
     ports: ["127.0.0.1:7532:7432"]
-    volumes: ["node2:/data"]
+    volumes: ["node2:/data", "certs:/certs:ro"]
   node3:
     <<: *node
     hostname: node3
-    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node3:7433 --join node1:7433 --insecure
+    command: start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 --advertise node3:7433 --join node1:7433 --certs /certs
     ports: ["127.0.0.1:7632:7432"]
-    volumes: ["node3:/data"]
+    volumes: ["node3:/data", "certs:/certs:ro"]
 
-volumes: { node1: {}, node2: {}, node3: {} }
+volumes: { ca: {}, certs: {}, node1: {}, node2: {}, node3: {} }

@@ -1,8 +1,13 @@
-# Three nodes: kubectl apply -f cluster/kubernetes/txndb.yaml
+# Three nodes:
+#   txndb cert ca && txndb cert node txndb-sql txndb-sql.default.svc txndb-0.txndb txndb-1.txndb txndb-2.txndb --out node-certs
+#   kubectl create secret generic txndb-certs --from-file node-certs
+#   kubectl apply -f cluster/kubernetes/txndb.yaml
+#   kubectl exec -it txndb-0 -- txndb sql -e '\password'
 # Pod 0 founds the cluster on its first start; the others join it. Afterwards each restarts from its own volume. Never
 # delete pod 0's volume while the others live: without its data it would found a second cluster. Replace its start by
 # `--join txndb-1.txndb:7433` first if it was lost.
-# The pod network is trusted here (--insecure); restrict it with a NetworkPolicy.
+# Loopback is trusted, and with it port-forward and sidecar proxies: with a service mesh, give --hba.
+# A cluster that runs without certificates cannot roll over to this: scale it to 0 first.
 apiVersion: v1
 kind: Service
 metadata: { name: txndb, labels: { app: txndb } }
@@ -57,7 +62,7 @@ spec:
               join=
               [ "$HOSTNAME" = txndb-0 ] || join="--join txndb-0.txndb:7433"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
-                --advertise "$HOSTNAME.txndb:7433" --insecure --clock kernel $join
+                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock kernel $join
           ports:
             - { name: sql, containerPort: 7432 }
             - { name: rpc, containerPort: 7433 }
@@ -68,7 +73,10 @@ spec:
           resources:
             requests: { cpu: "1", memory: 256Mi }
             limits: { memory: 1Gi }
-          volumeMounts: [{ name: data, mountPath: /data }]
+          volumeMounts: [{ name: data, mountPath: /data }, { name: certs, mountPath: /certs, readOnly: true }]
+      volumes:
+        - name: certs # running nodes take up a renewed secret
+          secret: { secretName: txndb-certs, defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

@@ -50,6 +50,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps losing leases; check its network and disk"
+      - alert: TxndbCertificateExpires
+        expr: txndb_certificate_seconds_left < 14 * 86400
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a certificate that ends within two weeks; renew it"
       - alert: TxndbSlowStatements
         expr: rate(txndb_statements_slow_total[5m]) > 0.05 * rate(txndb_statements_total[5m])
         for: 10m

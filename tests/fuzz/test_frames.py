@@ -1,7 +1,7 @@
 """Frames between members with damage that no checksum found: dropped, refused or answered, never an exception.
 
 Real frames of a small cluster are recorded while it runs SQL; bytes of them are changed and handed to a node again. Who
-speaks for a member can lie in ways that no check finds (that is what TLS will be for); what is tested is that nothing
+speaks for a member can lie in ways that no check finds (that is what TLS is for); what is tested is that nothing
 a decoder accepts makes a handler raise, and that afterwards every node answers, from data that is as it was.
 """
 

@@ -239,7 +239,7 @@ def test_what_a_confused_client_began_is_undone(cluster: LocalCluster) -> None:
 def peer_bytes(rng: Random, cluster_id: bytes) -> bytes:
     """What somebody confused may send: hellos of nobody, packets that are damaged, frames of nothing.
 
-    It never speaks for node 2 with the cluster's own id: who knows that and lies can do harm, until there is TLS
+    It never speaks for node 2 with the cluster's own id: who knows that and lies can do harm, without TLS
     (`docs/guarantees.md`).
     """
     node = rng.choice((1, 3, 77, 0, -1, 2**63 - 1))

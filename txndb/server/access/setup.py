@@ -40,10 +40,8 @@ class Access:
         return Gate(self._rules, node.sql.find_login, self._event, node.cluster_id, tells_all=self._guarded)
 
     def metrics(self, gate: Gate) -> dict[str, float]:
-        found = {"txndb_logins_refused_total": float(gate.refusals)}
-        if self.certificates is not None:
-            found["txndb_certificate_seconds_left"] = self.certificates().expires_s - time.time()
-        return found
+        left_s = self.certificates().expires_s - time.time() if self.certificates else float("inf")
+        return {"txndb_logins_refused_total": float(gate.refusals), "txndb_certificate_seconds_left": left_s}
 
     async def advise(self, gate: Gate, address: str) -> None:
         """Tell how root gets its first password, while it has none."""

@@ -1,0 +1,87 @@
+"""Frames and calls are taken from nodes of the cluster's authority, and from nobody else."""
+
+import asyncio
+import json
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+
+import pytest
+
+from tests.server.recorder import Recorder
+from txndb.errors import UnavailableError
+from txndb.server.access.certificates import Mutual
+from txndb.server.peers.rpc import RpcClient
+from txndb.server.peers.transport import ServerTransport
+from txndb.tls.authority import new_authority, new_client, new_node
+from txndb.tools.keyring import Keyring
+
+
+class Heard(Recorder):
+    async def on_call(self, method, payload):
+        return payload
+
+
+@asynccontextmanager
+async def member(number, certificates):
+    said, heard = asyncio.Queue(), Heard()
+    transport = ServerTransport(said.put_nowait, certificates and (lambda: certificates))
+    port = await transport.listen("127.0.0.1", 0)
+    transport.start(number, 1, b"c" * 16, heard)
+    try:
+        async with asyncio.timeout(30):
+            yield transport, f"127.0.0.1:{port}", said
+    finally:
+        await transport.close()
+
+
+@pytest.mark.parametrize(
+    ("shown", "reason"),
+    [
+        (None, "speaks no TLS"),
+        (lambda authority: new_client(authority, "root", 1), "not a node's"),
+        (lambda authority: new_node(authority, (), -0.5), "has expired"),
+        (lambda _: new_node(new_authority(1), (), 1), "unable to get local issuer"),
+    ],
+)
+def test_others_are_neither_heard_nor_spoken_to(tmp_path, shown, reason):
+    ring, other = Keyring(tmp_path), None
+    if shown:
+        other = ring.certificates()
+        other.peers = Mutual(shown(ring.authority), other.peers.roots)
+
+    async def story():
+        async with (
+            member(1, ring.certificates()) as (one, at_one, log),
+            member(2, other) as (two, at_two, other_log),
+        ):
+            two.set_address(1, at_one)
+            assert reason in await log.get()
+            assert "cannot reach node 1" in await other_log.get()
+            one.set_address(2, at_two)
+            assert "cannot reach node 2" in await log.get()
+            for caller, address in ((one, at_two), (two, at_one)):
+                with pytest.raises(UnavailableError, match=r"no node answers|certificate"):
+                    await caller.call(address, "echo", b"", 10_000_000)
+
+    asyncio.run(story())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the address is an abstract socket")
+def test_calls_pass_through_the_port_and_not_round_it(tmp_path):
+    async def story():
+        async with member(1, Keyring(tmp_path).certificates()) as (node, address, _):
+            large = bytes(3_000_000)
+            assert await node.call(address, "echo", large, 20_000_000) == large
+            local = RpcClient()
+            with pytest.raises(UnavailableError):
+                await local.call(f"unix-abstract:{node._rpc_address[1:]}", "echo", b"", 10_000_000)
+            await local.close()
+
+    asyncio.run(story())
+
+
+@pytest.mark.process
+def test_the_secured_demo_survives_its_leader():
+    demo = [sys.executable, "-m", "txndb.server", "demo", "--secure", "--seconds=1.5", "--json"]
+    assert json.loads(subprocess.check_output(demo, timeout=120))["ok"]

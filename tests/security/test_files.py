@@ -1,0 +1,165 @@
+"""`txndb cert`, and certificates and rules as people save them."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from txndb.client.protection import Protection
+from txndb.server.access.certificates import Certificates
+from txndb.server.access.rules import Client, default_rules, parse_rules, read_rules
+from txndb.shell.prompt import _history
+from txndb.tls.cli import command
+from txndb.tls.text import FileError
+from txndb.tls.tunnel import Tunnel
+
+
+def cert(*words):
+    return CliRunner().invoke(command, words)
+
+
+@pytest.fixture
+def certs(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for words in (["ca"], ["node", "bücher.example", "10.0.0.1"], ["client", "root"]):
+        assert cert(*words).exit_code == 0
+    return Path("certs")
+
+
+def test_the_command_overwrites_nothing_unasked(certs):
+    before = (certs / "node.key").read_bytes()
+    cert("ca", "--ca", "second")
+    for line, words in {
+        "ca": "exists already",
+        "node": "--renew",
+        "node a:1": "without a port",
+        "node --ca none": "cert ca first",
+        "client txndb-node": "cannot be the role",
+        "node --renew --ca second": "another authority",
+        "node --out certs/ca.crt/x": "cannot write",
+    }.items():
+        done = cert(*line.split())
+        assert (done.exit_code, done.output.count("\n"), words in done.output) == (1, 1, True), done.output
+    assert (certs / "node.key").read_bytes() == before
+    cert("node", "--renew")
+    assert (certs / "node.key").read_bytes() != before
+    assert not (certs / "ca.key").exists()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_saved_on_windows(certs, encoding):
+    clean, line = Certificates(certs), "host all zoë \\\n all trust\n"
+    (certs / "hba").write_text(line, encoding, newline="\r\n")
+    for name in ("ca.crt", "node.crt", "node.key"):
+        (certs / name).write_text((certs / name).read_text(), encoding, newline="\r\n")
+    assert Certificates(certs).peers.key == clean.peers.key
+    assert read_rules(certs / "hba") == parse_rules(line, "")
+
+
+@pytest.mark.parametrize(
+    ("spoil", "words"),
+    [
+        (lambda d: (d / "ca.crt").unlink(), "cannot read certs/ca.crt"),
+        (lambda d: (d / "node.crt").write_text(""), "holds no certificate"),
+        (lambda d: (d / "node.key").write_text("x"), "holds no private key"),
+        (lambda d: (d / "node.key").write_text("x", "utf-16-le"), "UTF-16"),
+        (lambda d: (d / "node.key").chmod(0o644), "chmod 600"),
+        (lambda d: (d / "monitoring.token").touch(0o600), "at least 16"),
+        (
+            lambda d: [shutil.copy(d / f"client.root.{x}", d / f"node.{x}") for x in ("crt", "key")],
+            "as a node's",
+        ),
+    ],
+)
+def test_what_is_wrong_is_named(certs, spoil, words):
+    spoil(certs)
+    with pytest.raises(FileError, match=words):
+        Certificates(certs)
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
+def test_an_operators_own_chain_and_other_authorities_for_clients(certs):
+    def make(name, more=""):
+        line = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt {more}"
+        subprocess.run(line.split(), cwd=certs, check=True, timeout=30)
+
+    for old, new in (("ca.crt", "client-ca.crt"), ("node.crt", "server.crt"), ("node.key", "server.key")):
+        (certs / old).rename(certs / new)
+    make("ca")
+    make("middle", "-CA ca.crt -CAkey ca.key")
+    make("node", "-CA middle.crt -CAkey middle.key -addext subjectAltName=DNS:txndb-node")
+    (certs / "node.crt").write_text((certs / "node.crt").read_text() + (certs / "middle.crt").read_text())
+    asked = Protection(
+        "verify-full",
+        sslrootcert="ca/ca.crt",
+        sslcert="certs/client.root.crt",
+        sslkey="certs/client.root.pk8",
+    )
+    caller, listener = asked.tunnel("bücher.example"), Tunnel(Certificates(certs).sql)
+    for _ in range(2):
+        caller.shake(listener.owed())
+        listener.shake(caller.owed())
+    assert listener.peer_name() == "root"
+    assert b"".join(listener.open(bytes([byte])) for byte in caller.seal(b"in pieces")) == b"in pieces"
+
+
+@pytest.mark.parametrize(
+    ("line", "fits"),
+    [
+        ("host all all 10.0.0.9/8", True),
+        ("host all all 10.1.0.0 255.255.0.0", True),
+        ("host all all 10.2.0.0/16", False),
+        ("host all all ::/0", False),
+        ("hostssl all all all", False),
+        ('host "all" all all', False),
+        ('host a, "shop" "x #",ann all', True),
+        ("host sameuser all all", False),
+        ("host samerole +shop all", True),
+        ('host all "+shop" all', False),
+        ("host all Ann all", False),
+        ("host replication all all", False),
+    ],
+)
+def test_whom_a_line_fits(line, fits):
+    (rule,) = parse_rules(f'local all all peer\n{line} trust # "why', "")
+    for host in ("10.1.2.3", "::ffff:10.1.2.3"):
+        assert rule.fits(Client("ann", "shop", host), frozenset({"ann", "shop"})) == fits
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "hots all all all trust",
+        "host all all trust",
+        "host all all 10.0.0.1 trust",
+        "host all all all ldap",
+        "host all all 10.0.0.0 0.0.0.255 trust",
+        "host all all all cert",
+        'host "all all all trust',
+        "host all @admins all reject",
+        "hostssl all all all cert map=x",
+        "host all all samenet trust",
+    ],
+)
+def test_a_line_that_is_not_understood_is_an_error(line):
+    with pytest.raises(FileError, match="hba, line 2: "):
+        parse_rules(f"host all all all reject\n{line}", "hba")
+
+
+def test_only_loopback_is_trusted_by_default():
+    def methods(host, encrypted, secured):
+        rules = default_rules(secured=secured, trust_remote=False)
+        return [rule.method for rule in rules if rule.fits(Client("root", "d", host, encrypted), frozenset())]
+
+    assert methods("::1", False, True) == methods("127.0.0.1", False, False) == ["trust"]
+    assert methods("10.0.0.1", False, True) == methods("10.0.0.1", False, False) == []
+    assert methods("10.0.0.1", True, True) == ["cert-or-scram"]
+
+
+def test_the_shell_keeps_no_password(tmp_path, monkeypatch):
+    monkeypatch.setenv("TXNDB_HISTORY", str(tmp_path / "history"))
+    for line in ("ALTER USER a Password\n'x'", "\\c txndb://a:x@h/d", "SELECT password FROM t"):
+        _history().append_string(line)
+    assert list(_history().load_history_strings()) == ["SELECT password FROM t"]

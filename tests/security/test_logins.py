@@ -1,0 +1,191 @@
+"""Real clients at the SQL port of a secured node, with right and wrong secrets."""
+
+import asyncio
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import time
+from pathlib import Path
+
+import psycopg
+import pytest
+import sqlalchemy
+from click.testing import CliRunner
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from tests.security.conftest import RULES
+from txndb import aio, client
+from txndb.cluster.members.addresses import parse_address
+from txndb.pgwire import frontend
+from txndb.shell.cli import main
+from txndb.tls.authority import files_of, new_node, save
+from txndb.tls.files import Identity
+
+pytestmark = pytest.mark.process
+drivers = pytest.mark.parametrize("driver", [client, psycopg], ids=["own", "psycopg"])
+JDBC = Path("/usr/share/java/postgresql.jar")
+
+
+def who(url, driver=client):
+    with driver.connect(url) as conn:
+        return conn.execute("SELECT current_user").fetchone()[0]
+
+
+@drivers
+@pytest.mark.parametrize(
+    ("given", "logged"),
+    [
+        *[
+            ({"sslmode": mode}, "on method=scram-sha-256-plus")
+            for mode in ("allow", "prefer", "require", "verify-ca")
+        ],
+        ({"channel_binding": "require", "sslnegotiation": "direct"}, "on method=scram-sha-256-plus"),
+        ({"channel_binding": "disable", "ssl_max_protocol_version": "TLSv1.2"}, "on method=scram-sha-256"),
+        ({"user": "carol", "cert": "carol"}, "on method=cert"),
+        ({"user": "twice", "cert": "twice"}, "on method=scram-sha-256-plus"),
+        ({"user": "plain", "sslmode": "prefer"}, "off method=scram-sha-256"),
+        ({"user": "trusted", "sslmode": "disable"}, "off method=trust"),
+    ],
+)
+def test_ways_in(secured, driver, given, logged):
+    user, before = given.get("user", "ann"), len(secured.log())
+    assert who(secured.url(**given), driver) == user
+    assert secured.log()[before:].count(
+        f'login port=sql user="{user}" database="defaultdb" host=127.0.0.1 tls={logged}\n'
+    )
+
+
+@drivers
+@pytest.mark.parametrize(
+    ("given", "sqlstate", "words"),
+    [
+        ({"password": "wrong"}, "28P01", "password authentication failed"),
+        ({"user": "nobody"}, "28P01", "password authentication failed"),
+        ({"user": "old"}, "28P01", "password authentication failed"),
+        ({"user": "root", "cert": "carol"}, "28P01", "password authentication failed"),
+        ({"user": "locked"}, "28000", "not permitted to log in"),
+        ({"user": "bob"}, "28000", "pg_hba.conf rejects"),
+        ({"sslmode": "disable"}, "28000", "no pg_hba.conf entry .* no encryption"),
+        ({"user": "carol"}, "28000", "requires a valid client certificate"),
+        ({"user": "twice"}, "28000", "requires a valid client certificate"),
+        ({"user": "carol", "cert": "twice"}, "28000", "certificate authentication failed"),
+        ({"user": "carol", "cert": "foreign"}, "08006", "unknown ca"),
+        ({"user": "carol", "cert": "expired"}, "08006", "certificate expired"),
+        ({"user": "trusted", "channel_binding": "require"}, "28000", "channel.binding"),
+        ({"host": "other.invalid", "hostaddr": "127.0.0.1"}, "08001", "match"),
+    ],
+)
+def test_refusals(secured, driver, given, sqlstate, words):
+    with pytest.raises(driver.Error, match=words) as refusal:
+        who(secured.url(**given), driver)
+    assert driver is psycopg or refusal.value.sqlstate == sqlstate
+
+
+def test_the_driver_refuses_servers_it_cannot_trust(secured, postgres_url):
+    with pytest.raises(client.OperationalError, match="certificate verify failed"):
+        who(secured.url(sslrootcert=secured.certs / "other-ca.crt"))
+    with pytest.raises(client.InterfaceError, match="cannot read"):
+        who(secured.url(sslrootcert=secured.certs / "missing"))
+    with pytest.raises(client.OperationalError, match="has no TLS"):
+        who(f"{postgres_url}?sslmode=require")
+
+
+def test_passwords_are_normalised_as_by_libpq(secured):
+    secured.run("CREATE USER intl")
+    for password in ("ﬁ\u00ad\u1680x", "ﬁ😀"):
+        secured.run(f"ALTER USER intl PASSWORD '{password}'")
+        assert who(secured.url("intl", password)) == who(secured.url("intl", password), psycopg) == "intl"
+
+
+def test_failures_are_slowed(secured):
+    began = time.monotonic()
+    for _ in range(5):
+        with pytest.raises(client.OperationalError):
+            who(secured.url("forgetful"))
+    assert time.monotonic() - began >= 0.375
+
+
+def test_large_values_cancel_and_notifications(secured):
+    async def story():
+        async with asyncio.timeout(60), await aio.connect(secured.url(), autocommit=True) as conn:
+            large = os.urandom(1_500_000)
+            assert await (await conn.execute("SELECT %s", (large,))).fetchall() == [(large,)]
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(conn.execute("SELECT pg_sleep(100)"), 0.05)
+            assert not conn.lost
+            await conn.execute("LISTEN news")
+            secured.run("NOTIFY news, 'x'")
+            assert [one.payload for one in await conn.notifications(20)] == ["x"]
+
+    asyncio.run(story())
+
+
+def test_sqlalchemy(secured):
+    engine = sqlalchemy.create_engine(secured.node.url.replace("postgresql", "txndb", 1))
+    with engine.connect() as conn:
+        assert conn.exec_driver_sql("SELECT current_user").scalar() == "root"
+    engine.dispose()
+
+
+def test_the_shell_sets_and_uses_a_password_and_backs_up(secured, tmp_path):
+    assert "root has no password yet" in secured.log()
+    secured.run('CREATE USER "O""Hara" SUPERUSER')
+    run, url = CliRunner().invoke, secured.url('O"Hara', "")
+    assert run(main, ["sql", secured.node.url, "-e", '\\password "O""Hara"'], "\ufeffit's\r\n").exit_code == 0
+    assert "asks for a password" in run(main, ["sql", url, "-e", "SELECT 1"]).output
+    done = run(main, ["backup", "create", str(tmp_path)], env={"PGPASSWORD": "it's", "TXNDB_URL": url})
+    assert done.exit_code == 0, done.output
+
+
+@pytest.mark.skipif(not shutil.which("psql"), reason="needs psql")
+def test_psql(secured):
+    for password, code in (("wrong", 2), ("sesame", 0)):
+        url = secured.url(password=password, channel_binding="require")
+        assert subprocess.run(["psql", "-Xw", url, "-c", "SELECT 1"], timeout=30).returncode == code
+
+
+@pytest.mark.skipif(
+    not (JDBC.exists() and shutil.which("javac")), reason="needs a JDK and libpostgresql-jdbc-java"
+)
+def test_jdbc(secured, tmp_path):
+    carol = Identity.read(secured.certs / "carol.crt", secured.certs / "carol.key")
+    save(tmp_path, {"carol.pk8": carol.key_bytes(Encoding.DER)})
+    urls = (
+        secured.url(password="wrong"),
+        secured.url(),
+        secured.url("carol", "", "carol", sslkey=tmp_path / "carol.pk8"),
+    )
+    java = ["java", "-XX:TieredStopAtLevel=1", "-cp", JDBC, Path(__file__).with_name("Who.java")]
+    assert subprocess.check_output([*java, *urls], text=True, timeout=90).split() == ["28P01", "ann", "carol"]
+
+
+def test_nothing_in_clear_passes_for_encrypted(secured):
+    address, hello = parse_address(secured.node.info.sql), frontend.startup({"user": "trusted"})
+    for early in (hello, hello[:3]):
+        with socket.create_connection(address, 20) as sock:
+            sock.sendall(frontend.ssl_request() + early)
+            assert b"unencrypted data after SSL request" in sock.recv(1000)
+    without_alpn = ssl.create_default_context(cafile=secured.certs / "ca.crt")
+    with without_alpn.wrap_socket(socket.create_connection(address, 20), server_hostname="localhost") as sock:
+        assert sock.recv(1) == b""
+    assert "needs ALPN" in secured.log()
+
+
+def test_a_name_stays_in_its_line_and_field(secured):
+    with pytest.raises(client.OperationalError):
+        who(secured.url('x" a=\n\x1b\u2028', sslmode="disable"))
+    assert r'refused port=sql user="x\" a=\n\u001b\u2028" database' in secured.log()
+
+
+def test_certificates_and_rules_change_under_a_running_node(secured):
+    renewed = files_of(new_node(secured.node.keyring.authority, ["new.invalid"], 1), "node")
+    with client.connect(secured.url()) as before:
+        save(secured.certs, {"node.crt": renewed["node.crt"], "hba.conf": b"host all"})
+        assert who(secured.url()) == who(secured.url()) == "ann"
+        assert secured.log().count("is not the key of") == secured.log().count("the rules stay") == 1
+        save(secured.certs, {**renewed, "hba.conf": f"host all postgres all trust{RULES}".encode()})
+        assert who(secured.url(host="new.invalid", hostaddr="127.0.0.1", channel_binding="require")) == "ann"
+        assert who(secured.url("postgres", "")) == "postgres"
+        assert before.execute("SELECT 1").fetchall() == [(1,)]

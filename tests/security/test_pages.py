@@ -1,0 +1,75 @@
+"""The http port of a secured node."""
+
+import ssl
+from base64 import b64encode
+from contextlib import closing
+from http.client import HTTPConnection, HTTPSConnection
+
+import pytest
+
+from tests.security.conftest import TOKEN
+from txndb.client import connect
+
+pytestmark = pytest.mark.process
+
+
+def basic(pair):
+    return f"Basic {b64encode(pair.encode()).decode()}"
+
+
+def get(secured, path, authorization="", cert=None, tls=True):
+    context = ssl.create_default_context(cafile=secured.certs / "ca.crt")
+    if cert:
+        context.load_cert_chain(secured.certs / f"{cert}.crt", secured.certs / f"{cert}.key")
+    at = secured.node.info.http
+    with closing(
+        HTTPSConnection(at, timeout=20, context=context) if tls else HTTPConnection(at, timeout=20)
+    ) as conn:
+        conn.request("GET", path, headers={"Authorization": authorization, "X-Forwarded-For": "192.0.2.1"})
+        answer = conn.getresponse()
+        return answer.status, answer.read().decode()
+
+
+@pytest.mark.parametrize(
+    ("authorization", "cert", "figures", "console"),
+    [
+        ("", None, 401, 401),
+        ("Basic é", None, 401, 401),
+        ("Bearer é", None, 401, 401),
+        (f"Bearer {TOKEN}", None, 200, 401),
+        ("", "monitoring", 200, 401),
+        ("", "client.root", 200, 200),
+        ("", "carol", 403, 403),
+        ("", "locked", 401, 401),
+        (basic("watcher:sesame"), None, 200, 200),
+        (basic("watcher:wrong"), None, 401, 401),
+        (basic("trusted:"), None, 401, 401),
+        (basic("ann:sesame"), None, 403, 403),
+    ],
+)
+def test_who_reads_what(secured, authorization, cert, figures, console):
+    assert [get(secured, path, authorization, cert)[0] for path in ("/metrics", "/logs")] == [
+        figures,
+        console,
+    ]
+    assert "192.0.2.1" not in secured.log()
+
+
+def test_only_health_is_told_in_clear(secured):
+    assert get(secured, "/healthz", tls=False) == get(secured, "/healthz") == (200, "ok\n")
+    assert get(secured, "/status", f"Bearer {TOKEN}", tls=False)[0] == 403
+
+
+def test_names_stay_text_and_passwords_unseen(secured):
+    assert get(secured, "/", basic("<blink>:sesame"))[0] == 401
+    with connect(secured.node.url, autocommit=True, application_name="<blink>") as conn:
+        conn.execute('SELECT 1 AS "<blink>\x1b"')
+        conn.execute("""CREATE USER "<blink>" PASSWORD 'sesame'""")
+        pages = [
+            get(secured, f"/{name}", cert="client.root")[1]
+            for name in ("sessions", "statements", "logs", "traces")
+        ]
+    assert all("&lt;blink&gt;" in page for page in pages[:3])
+    assert not any("<blink>" in page or "sesame" in page for page in pages)
+    assert "\x1b" not in secured.log()
+    assert "blink" not in get(secured, "/metrics", cert="monitoring")[1]
