@@ -8,7 +8,8 @@ Message Fields").
 
 from __future__ import annotations
 
-from typing import ClassVar
+from collections.abc import Sequence
+from typing import Any, ClassVar, Self
 
 PLAN_CHANGED = "cached plan must not change result type"
 """The message of 0A000 for a statement whose table has other columns than when it was prepared."""
@@ -21,6 +22,8 @@ class TxndbError(Exception):
     retryable: ClassVar[bool] = False
     of_peer = False
     """Raised here for what happened at another node: it says nothing about the state of this one."""
+    shown: tuple[Any, Sequence[int]] | None = None
+    """The table, and the positions of its columns, whose values the detail shows."""
 
     def __init_subclass__(cls, *, sqlstate: str | None = None, retryable: bool | None = None) -> None:
         super().__init_subclass__()
@@ -56,6 +59,11 @@ class TxndbError(Exception):
         """Where in the data of a COPY it is."""
         self.row: int | None = None
         """Which of the rows given to an INSERT it is about."""
+
+    def showing(self, table: object, positions: Sequence[int]) -> Self:
+        """Its detail is only for who may read these columns."""
+        self.shown = table, positions
+        return self
 
     @property
     def code(self) -> str:

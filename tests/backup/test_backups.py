@@ -57,6 +57,24 @@ def test_every_moment_that_is_covered(one, other, tmp_path):
     assert code(other, increment) == "55000"
 
 
+@pytest.mark.parametrize("target", ["", "DATABASE defaultdb", "TABLE t"])
+def test_rights_come_back_for_roles_of_the_same_names(one, other, tmp_path, target):
+    one.execute(
+        "CREATE USER ann PASSWORD 'a'; CREATE ROLE bob; CREATE TABLE t AS SELECT generate_series(1, 2) AS k;"
+        "ALTER TABLE t OWNER TO ann; ALTER TABLE t ENABLE ROW LEVEL SECURITY; GRANT SELECT (k) ON t TO bob;"
+        "CREATE POLICY p ON t TO bob USING (k = 2)"
+    )
+    other.execute("CREATE ROLE eve; CREATE ROLE fay; CREATE USER bob PASSWORD 'b'")
+    one.execute(f"BACKUP {target} INTO '{tmp_path}'")
+    other.execute(f"RESTORE FROM '{tmp_path}'")
+    logins = rows(other, "SELECT usename FROM pg_shadow WHERE passwd IS NOT NULL ORDER BY 1")
+    assert logins == [("ann",)] * (not target) + [("bob",)]
+    for role, count in (("ann", 2), ("bob", 1)):
+        other.execute(f"SET ROLE {role}")
+        assert len(rows(other, "TABLE t")) == count
+    assert code(other, "SET ROLE eve; TABLE t") == code(other, "SET ROLE fay; TABLE t") == "42501"
+
+
 def test_a_table_takes_its_partitions_along_and_a_partition_comes_back_alone(other, tmp_path):
     other.execute(
         "CREATE TABLE p (k int PRIMARY KEY) PARTITION BY LIST (k);"

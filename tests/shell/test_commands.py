@@ -96,6 +96,16 @@ def test_descriptions_and_help(run: Run) -> None:
     assert [text for text in wanted if text not in shown] == []
 
 
+def test_rights_and_policies_are_listed(run: Run) -> None:
+    shown, _ = run(
+        "BEGIN; CREATE ROLE staff; CREATE USER ann IN ROLE staff; CREATE TABLE g (k int);"
+        "GRANT SELECT, UPDATE (k) ON g TO ann; CREATE POLICY p ON g FOR SELECT USING (k > 0);\n"
+        "\\du ann\n\\z g\n\\pset format aligned\n\\d g\nROLLBACK;"
+    )
+    wanted = ("{staff}", "ann=r/root", "k: ann=w/root", "Policies:\n    p FOR SELECT TO public USING (k > 0)")
+    assert [text for text in wanted if text not in shown] == []
+
+
 def test_files_are_written_and_read(run: Run) -> None:
     shown, said = run(
         "CREATE TEMP TABLE t (a TEXT);\n\\copy (SELECT 'to' FROM (VALUES (1)) v) TO 'a b.csv' csv header\n"

@@ -20,6 +20,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version
 from txndb.sql.exec.ddl.spans import key_text
 from txndb.sql.plan.explain import explain
+from txndb.sql.session.redaction import for_log
 from txndb.sql.session.statements import Tally
 
 T = TypeVar("T")
@@ -258,6 +259,7 @@ def _statement_row(title: str, text: str, tally: Tally) -> tuple[object, ...]:
     shown = tag("code", text)
     if tally.plan is not None:
         name = sha256(f"{title} {text}".encode()).hexdigest()[:12]
-        shown = tag("details", tag("summary", shown, id=name), tag("pre", "\n".join(explain(tally.plan))))
+        lines = (line.removesuffix(line.lstrip()) + for_log(line) for line in explain(tally.plan))
+        shown = tag("details", tag("summary", shown, id=name), tag("pre", "\n".join(lines)))
     times = map(duration, (tally.total_us / tally.calls, tally.longest_us, tally.total_us))
     return shown, f"{tally.calls:,}", f"{tally.failures:,}", *times

@@ -253,6 +253,8 @@ COMMANDS: Final = {
     "\\ds": _relations("S", "sequences"),
     "\\dn": Command(partial(describe.listing, describe.SCHEMAS), "[PATTERN]", "schemas"),
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
+    "\\dp": Command(describe.rights, "[PATTERN]", "rights and policies"),
+    "\\z": Command(describe.rights, "[PATTERN]", "the same"),
     "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
     "\\c": Command(_connect, "[DATABASE [USER] | URL]", "connect anew"),
     "\\password": Command(_password, "[ROLE]", "change a password"),

@@ -23,8 +23,12 @@ WHERE nspname ~ %s AND nspname !~ '^pg_' AND nspname <> 'information_schema' ORD
 ROLES: Final = """\
 SELECT rolname AS "Role name", concat_ws(', ', CASE WHEN rolsuper THEN 'Superuser' END,
   CASE WHEN rolcreaterole THEN 'Create role' END, CASE WHEN rolcreatedb THEN 'Create DB' END,
-  CASE WHEN NOT rolcanlogin THEN 'Cannot login' END) AS "Attributes"
-FROM pg_catalog.pg_roles WHERE rolname ~ %s AND rolname !~ '^pg_' ORDER BY 1"""
+  CASE WHEN NOT rolcanlogin THEN 'Cannot login' END, CASE WHEN NOT rolinherit THEN 'No inheritance' END,
+  CASE WHEN rolbypassrls AND NOT rolsuper THEN 'Bypass RLS' END, NULLIF(rolconnlimit, -1) || ' connections',
+  'Password valid until ' || rolvaliduntil) AS "Attributes",
+  ARRAY(SELECT pg_catalog.pg_get_userbyid(roleid) FROM pg_catalog.pg_auth_members WHERE member = r.oid ORDER BY 1)::text
+    AS "Member of"
+FROM pg_catalog.pg_roles r WHERE rolname ~ %s AND rolname !~ '^pg_' ORDER BY 1"""
 
 _RELATIONS: Final = """\
 SELECT n.nspname AS "Schema", c.relname AS "Name",
@@ -36,6 +40,15 @@ FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamesp
 WHERE strpos(%s, c.relkind::text) > 0 AND n.nspname ~ %s AND c.relname ~ %s
   AND (%s OR n.nspname !~ '^(pg_catalog$|information_schema$|pg_toast)')
 ORDER BY 1, 2"""
+_POLICIES: Final = """\
+SELECT concat(policyname, ' AS ' || NULLIF(permissive, 'PERMISSIVE'), ' FOR ' || NULLIF(cmd, 'ALL'),
+  ' TO ' || array_to_string(roles, ', '), ' USING ' || qual, ' WITH CHECK ' || with_check)
+FROM pg_catalog.pg_policies"""
+_RIGHTS: Final = f""", COALESCE(array_to_string(c.relacl, chr(10)), '') AS "Access privileges",
+  array_to_string(ARRAY(SELECT attname || ': ' || array_to_string(attacl, ', ') FROM pg_catalog.pg_attribute
+    WHERE attrelid = c.oid AND attacl IS NOT NULL ORDER BY attnum), chr(10)) AS "Column privileges",
+  array_to_string(ARRAY({_POLICIES} WHERE schemaname = n.nspname AND tablename = c.relname ORDER BY 1), chr(10))
+    AS "Policies" """
 _INDEXED: Final = ', x.indrelid::regclass::text AS "Table"'
 _COMMENT: Final = ", COALESCE(pg_catalog.obj_description(c.oid, 'pg_class'), '') AS \"Description\""
 _COLUMN_COMMENT: Final = ", COALESCE(pg_catalog.col_description(a.attrelid, a.attnum), '') AS \"Description\""
@@ -63,6 +76,11 @@ _SECTIONS: Final = {
     "Foreign-key constraints:": _CONSTRAINTS + "'f'",
     "Referenced by:": """SELECT 'TABLE ' || conrelid::regclass::text || ' ' || pg_catalog.pg_get_constraintdef(oid)
         FROM pg_catalog.pg_constraint WHERE confrelid = {oid}""",
+    "Row-level security:": """SELECT CASE WHEN relforcerowsecurity THEN 'forced' ELSE 'enabled' END
+        FROM pg_catalog.pg_class WHERE oid = {oid} AND relrowsecurity""",
+    "Policies:": _POLICIES
+    + """, pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+        WHERE c.oid = {oid} AND schemaname = n.nspname AND tablename = c.relname""",
     "Triggers:": """SELECT pg_catalog.pg_get_triggerdef(oid)
         FROM pg_catalog.pg_trigger WHERE tgrelid = {oid} AND NOT tgisinternal""",
 }
@@ -94,6 +112,12 @@ def relations(runner: Runner, pattern: str, kinds: str, *, verbose: bool) -> Non
     """List the relations whose `relkind` is among `kinds`."""
     query = _RELATIONS.format(more=(_INDEXED if "i" in kinds else "") + (_COMMENT if verbose else ""))
     runner.display.show(runner.conn.execute(query, (kinds, *_expressions(runner, pattern), bool(pattern))))
+
+
+def rights(runner: Runner, pattern: str) -> None:
+    """List who may do what with tables, views and sequences."""
+    query = _RELATIONS.format(more=_RIGHTS)
+    runner.display.show(runner.conn.execute(query, ("rpvmS", *_expressions(runner, pattern), bool(pattern))))
 
 
 def details(runner: Runner, pattern: str, *, verbose: bool = False) -> None:

@@ -76,9 +76,9 @@ def test_a_script_of_many_statements(first: str) -> None:
 def test_in_with_ten_thousand_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
     planned: list[ast.Statement] = []
 
-    def counted(statement: Statement, node: ast.Statement) -> Plan:
+    def counted(statement: Statement, node: ast.Statement, **how: bool) -> Plan:
         planned.append(node)
-        return plan_statement(statement, node)
+        return plan_statement(statement, node, **how)
 
     monkeypatch.setattr("txndb.sql.session.planning.planner.plan_statement", counted)
 

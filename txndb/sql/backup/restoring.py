@@ -66,6 +66,8 @@ class Restoring:
 
     async def run(self, c: DdlContext, selection: Selection) -> None:
         """Make what is selected."""
+        selection.add_named_roles()
+        c.apply(selection.changed)
         made = list(selection.made.values())
         old = sorted({i for one in made for i in (one.id, *ids_in(one))} - selection.standing.keys())
         first = await allocate_ids(c.kv, len(old))

@@ -1,7 +1,7 @@
 """Which objects of a backup's catalogue a RESTORE makes, and which of the cluster's own stand in for others.
 
 Nothing that exists is overwritten. A database must be new or empty. A table's name must be free; a schema, type,
-function or sequence that it needs is made unless there is one of that name.
+function or sequence that it needs is made unless there is one of that name. Roles are matched by name.
 """
 
 from __future__ import annotations
@@ -17,26 +17,18 @@ from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
     FunctionDesc,
+    RoleDesc,
     SchemaDesc,
     SequenceDesc,
     TableDesc,
     TypeDesc,
     ViewDesc,
+    plain_role,
 )
 from txndb.sql.catalog.mentions import PUBLIC, SELECT, Namespace
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.ddl.family.links import without_parent
 from txndb.sql.exec.ddl.mentions import kept_texts
-
-
-def _within(catalog: Catalog, database_id: int) -> list[Descriptor]:
-    schemas = [schema for schema in catalog.schemas(database_id) if schema.database_id]
-    return [
-        *schemas,
-        *catalog.types(database_id),
-        *catalog.functions(database_id),
-        *catalog.relations(database_id),
-    ]
 
 
 class Selection:
@@ -47,25 +39,40 @@ class Selection:
         self._here = here
         self.made: dict[int, Descriptor] = {}
         """By their ids in the backup, which they still have."""
-        self.standing: dict[int, int] = {}
+        self.standing = {role.id: own.id for role in source.roles() if (own := here.role(role.name))}
         """For ids of the backup, those of objects that the cluster has."""
+        self.changed: list[Descriptor] = []
+        """Of the cluster's own."""
 
     def add_roles(self) -> None:
-        """Their settings."""
+        """All that the cluster lacks; of the others, their settings."""
         for role in self._source.roles():
-            self.made[role.id] = role
-            if (own := self._here.role(role.name)) is not None:
-                self.standing[role.id] = own.id
+            if (own := self._here.role(role.name)) is None:
+                self.made[role.id] = role
+            else:
+                self.changed.append(replace(own, settings=role.settings))
+
+    def add_named_roles(self) -> None:
+        """Owners and grantees that the cluster lacks, as roles that nobody can log in as."""
+
+        def add(named: int) -> int:
+            role = self._source.descriptors.get(named)
+            if isinstance(role, RoleDesc) and named not in self.standing:
+                self.made.setdefault(named, plain_role(named, role.name))
+            return named
+
+        for one in list(self.made.values()):
+            renumbered(one, add)
 
     def add_database(self, database: DatabaseDesc, name: str) -> None:
         own = self._here.database(name)
         if own is not None:
-            if _within(self._here, own.id):
+            if self._here.contents(own.id):
                 hint = "Drop it first, or restore one database WITH new_db_name = '…'."
                 raise sql_error("42P04", f'database "{name}" already exists, and is not empty', hint=hint)
             self.standing[database.id] = own.id
         self.made[database.id] = replace(database, name=name)
-        self.made |= {one.id: one for one in _within(self._source, database.id)}
+        self.made |= {one.id: one for one in self._source.contents(database.id)}
 
     def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
         """All of one database."""
@@ -103,7 +110,7 @@ class Selection:
 
     def _add_needs(self, one: Descriptor, database_id: int) -> None:
         for needed in self._needs(one):
-            if needed.id in self.made or needed.id in self.standing:
+            if needed.id in self.made or needed.id in self.standing or isinstance(needed, RoleDesc):
                 continue
             if isinstance(needed, TableDesc | ViewDesc):
                 message = f'"{one.name}" depends on "{needed.name}", which is not restored'
@@ -159,5 +166,16 @@ class Selection:
 
 def _holds_values_of(own: TypeDesc, old: TypeDesc) -> bool:
     """Whether what was stored under the old type means the same, and is allowed."""
-    same = replace(own, id=old.id, labels=old.labels, comment=old.comment, default=old.default) == old
+    same = (
+        replace(
+            own,
+            id=old.id,
+            labels=old.labels,
+            comment=old.comment,
+            default=old.default,
+            owner_id=old.owner_id,
+            acl=old.acl,
+        )
+        == old
+    )
     return same and set(old.labels) <= set(own.labels)

@@ -15,7 +15,15 @@ import msgspec
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.ids import Timestamp
 from txndb.sql.backup.archive import CATALOGUE, Archive, BackupWriter, Index, Manifest, Target, decode_page
-from txndb.sql.catalog.descriptors import DatabaseDesc, Descriptor, SchemaDesc, TableDesc, decode_descriptor
+from txndb.sql.catalog.descriptors import (
+    DatabaseDesc,
+    Descriptor,
+    RoleDesc,
+    SchemaDesc,
+    TableDesc,
+    decode_descriptor,
+    encode_descriptor,
+)
 from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key
 from txndb.storage.history import Period
 from txndb.txn.api import KV
@@ -81,6 +89,10 @@ class Taking:
                     continue
                 if isinstance(found, TableDesc) and is_copied(target, found):
                     indexes.update(found.index_ids)
+                if (
+                    isinstance(found, RoleDesc) and target.databases
+                ):  # only a cluster's backup restores logins
+                    value = encode_descriptor(msgspec.structs.replace(found, verifier=""))
                 kept.append((key, at, value))
             await self._writer.add(CATALOGUE, msgspec.msgpack.encode(kept))
         await self._writer.end_file()

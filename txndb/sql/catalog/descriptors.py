@@ -395,6 +395,9 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
 
+    def is_set(self, option: str) -> bool:
+        return dict(self.options).get(option) in ("true", "on")
+
 
 EXTENSIONS: Final = {
     "pgcrypto": "1.3",

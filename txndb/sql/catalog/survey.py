@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
+
 AdvisoryLock = tuple[bytes, bool]
 """Its name, and whether it is shared."""
 
@@ -50,6 +52,7 @@ class SessionState(msgspec.Struct, kw_only=True):
     wants: AdvisoryLock | None
     progress: IndexProgress | None
     copying: CopyProgress | None = None
+    role_id: int = ROOT_ROLE_ID
     transaction_us: int = 0
     attempt: bytes = b""
     age: int = 0

@@ -52,7 +52,7 @@ def powers_of(object_id: int) -> str:
 def powers(found: Descriptor | None) -> object:
     """That part."""
     if isinstance(found, RoleDesc):
-        return found.superuser, found.inherit, found.bypassrls, found.memberships
+        return found.name, found.superuser, found.inherit, found.bypassrls, found.memberships
     if isinstance(found, DatabaseDesc):
         return found.owner_id, found.public_owner_id, found.public_acl
     return None

@@ -7,14 +7,17 @@ and what the session knows; nothing is read from storage.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.catalog.rights.authority import Authority
+from txndb.sql.catalog.rights.acls import USAGE, Owned
+from txndb.sql.catalog.rights.authority import Authority, denied
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.survey import CopyProgress, IndexProgress, Survey
+from txndb.sql.catalog.uses import Use
+from txndb.sql.parse.keywords import words
 
 
 class SessionParameters(Protocol):
@@ -65,10 +68,48 @@ class SessionInfo(msgspec.Struct):
     role_id: int = ROOT_ROLE_ID
     """Of `user`, the current user, whose rights count."""
     session_role_id: int = ROOT_ROLE_ID
+    row_security: bool = True
+    """False: a statement that policies would restrict is refused."""
+    rights_key: str = ""
+    """These three, for the keys of what is planned."""
+    identity: Any = None
+    """What changes them (`session.identity`)."""
 
     def authority(self, catalog: Catalog) -> Authority:
         """What the current user may."""
         return Authority(catalog, self.database_id, self.role_id)
+
+    def usable(self, catalog: Catalog, schemas: tuple[str, ...]) -> tuple[str, ...]:
+        """Without those in which the current user may not look for names."""
+        if self.role_id == ROOT_ROLE_ID:
+            return schemas
+        may = self.authority(catalog)
+        return tuple(
+            name
+            for name in schemas
+            if name == self.temporary
+            or not (one := catalog.schema(name, self.database_id))
+            or may.has(one, USAGE)
+        )
+
+    def schemas_to_search(self, catalog: Catalog, given: str | None, position: int = 0) -> tuple[str, ...]:
+        """For a name with that schema, or without one; 42501 for a schema that may not be used."""
+        if given is None:
+            return self.usable(catalog, self.search_path)
+        found = self.usable(catalog, (self.temporary if given == "pg_temp" else given,))
+        if not found and (schema := catalog.schema(given, self.database_id)):
+            error = denied(schema)
+            error.position = position
+            raise error
+        return found
+
+    def path_to_keep(self, catalog: Catalog) -> tuple[str, ...]:
+        """The search path for a kept text: no schema that is made or granted later changes what that means."""
+        return tuple(
+            one
+            for one in self.usable(catalog, self.search_path)
+            if one == "information_schema" or catalog.schema(one, self.database_id)
+        )
 
     def search_along(self, path: tuple[str, ...]) -> None:
         """Set the path. Temporary tables are looked for where it says `pg_temp`, else first."""
@@ -89,6 +130,12 @@ class VirtualColumn(msgspec.Struct, frozen=True):
 Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Any, ...]]]
 
 
+_SECRET: Final = words(
+    """pg_authid pg_shadow pg_statistic pg_statistic_ext_data pg_user_mapping pg_largeobject pg_hba_file_rules
+    pg_ident_file_mappings pg_file_settings pg_config pg_shmem_allocations pg_backend_memory_contexts"""
+)
+
+
 class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """A relation computed from the catalogue. `oid` as PostgreSQL's where clients know it."""
 
@@ -100,6 +147,11 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     of_cluster: bool = False
     """Its rows are made of `SessionInfo.survey`, for which all nodes are asked."""
 
+    @property
+    def is_public(self) -> bool:
+        """Whether others than superusers may read it: none of txndb's own is."""
+        return self.schema in ("pg_catalog", "information_schema") and self.name not in _SECRET
+
 
 class CatalogContext(msgspec.Struct, eq=False):
     """What a function that needs the catalogue gets as its first argument."""
@@ -110,6 +162,20 @@ class CatalogContext(msgspec.Struct, eq=False):
     """The session's sequence state (`exec.sequences`)."""
     virtual: Any = None
     """The registry of virtual tables."""
+
+    def must_have(self, found: Owned, any_of: str) -> None:
+        """A right that is asked for with every row: it is decided once for a catalogue."""
+        if self.info.role_id == ROOT_ROLE_ID:
+            return
+        key = ("right", self.info.role_id, self.info.database_id, found.id, any_of)
+        kept: Any = self.catalog.derived.get(key)
+        if kept is None:
+            noted: set[Use] = set()
+            allowed = self.info.authority(self.catalog.noting(noted)).has(found, any_of)
+            kept = self.catalog.derived[key] = allowed, noted
+        self.catalog.note(kept[1])
+        if not kept[0]:
+            raise denied(found)
 
 
 class CatalogFunction(msgspec.Struct, frozen=True, eq=False):

@@ -181,7 +181,7 @@ class OnConflict:
         (changed,) = await x.call(self.make, both)
         if self.insert_of.constraints.generate is not None:
             (changed,) = await x.call(self.insert_of.constraints.generate, [changed])
-        await self.insert_of.constraints.test([changed], x)
+        await self.insert_of.constraints.test([changed], x, "UPDATE")
         await replace_rows(codec, txn, [existing], [changed])
         return changed  # type: ignore[no-any-return]
 

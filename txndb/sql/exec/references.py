@@ -15,10 +15,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final, cast
 
+import msgspec
+
 from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import ForeignKeyDesc, SchemaDesc, TableDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ForeignKeyDesc, SchemaDesc, TableDesc
 from txndb.sql.catalog.families import children_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
@@ -161,7 +163,7 @@ class Reference:
         names, values = _named(self.child, self.desc.columns, row)
         return self._violation(
             f'Key ({names})=({values}) is not present in table "{self.parent.table.name}".'
-        )
+        ).showing(self.child.table, self.desc.columns)
 
     def _referenced(self, row: Row) -> SqlError:
         names, values = _named(self.parent, self.desc.referenced, row)
@@ -174,7 +176,7 @@ class Reference:
             schema="public",
             table=child,
             constraint=self.desc.name,
-        )
+        ).showing(self.parent.table, self.desc.referenced)
 
     # --- the child's side
 
@@ -389,7 +391,13 @@ class Reference:
                 ),
             )
             given = [t for t in map(self.parent.types.__getitem__, self.key.columns) if t is not None]
-            statement = Statement(x.catalog, session.info, session.virtual, list(given), x.env)
+            # No right and no policy stands in a key's way.
+            owner = msgspec.structs.replace(session.info, role_id=table.owner_id)
+            statement = Statement(x.catalog, owner, session.virtual, list(given), x.env)
+            statement.demands.authority, statement.demands.kept_uses = (
+                statement.demands.user.of(ROOT_ROLE_ID),
+                (),
+            )
             plan = plan_statement(statement, node if names else ast.Delete(node.table, None))
             builder, root = Builder(x.catalog, len(plan.param_types)), plan.root
             assert isinstance(root, UpdatePlan | DeletePlan)

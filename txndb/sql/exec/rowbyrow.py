@@ -16,6 +16,7 @@ from typing import Any, Final
 from txndb.errors import SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX
 from txndb.sql.catalog.descriptors import ViewDesc
+from txndb.sql.catalog.families import table_of
 from txndb.sql.exec.build import Builder
 from txndb.sql.exec.codegen import Codegen, Row, row_condition, row_tuple
 from txndb.sql.exec.context import Changed, ExecContext
@@ -72,18 +73,18 @@ class Changing:
         for triggers in self.triggers.values() if named else ():
             triggers.begin()
 
-    async def complete(self, row: Row) -> Row:
+    async def complete(self, row: Row, event: str) -> Row:
         """With what is generated, and tested."""
         constraints = self.target.constraints
         if constraints.generate is not None:
             (row,) = await self.x.call(constraints.generate, [row])
-        await constraints.test([row], self.x)
+        await constraints.test([row], self.x, event)
         return row
 
     async def proposed(self, row: Row) -> Row | None:
         """A new row as it would be stored; None if a trigger says to leave it."""
         made = self.triggers["INSERT"].before(None, row)
-        return None if made is None else await self.complete(made)
+        return None if made is None else await self.complete(made, "INSERT")
 
     async def insert(self, row: Row) -> None:
         """One that was `proposed`."""
@@ -114,7 +115,7 @@ class Changing:
         row = self.triggers[event].before(old, new)
         if row is None:
             return False
-        await self.write(old, None if new is None else await self.complete(row), beside)
+        await self.write(old, None if new is None else await self.complete(row, event), beside)
         return True
 
     async def write(self, old: Row, new: Row | None, beside: Row = ()) -> None:
@@ -300,7 +301,7 @@ class ChangeRowByRow:
 
 
 async def as_action(x: ExecContext, table_id: int, change: Callable[[Frozen], Awaitable[object]]) -> None:
-    """Run a change that a foreign key makes."""
+    """Run a change that a foreign key makes, as the owner of its table."""
 
     async def work() -> None:
         with watching(x) as since:
@@ -309,6 +310,7 @@ async def as_action(x: ExecContext, table_id: int, change: Callable[[Frozen], Aw
     routines = x.env.routines
     routines.trigger_depth += 1  # in PostgreSQL the action is a trigger itself
     try:
-        await routines.entered(x, work, (table_id,))
+        with routines.nesting.context.identity.acting_as(x.catalog, table_of(x.catalog, table_id).owner_id):
+            await routines.entered(x, work, (table_id,))
     finally:
         routines.trigger_depth -= 1

@@ -15,7 +15,7 @@ import msgspec
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.rights.acls import SELECT, UPDATE, USAGE
 from txndb.sql.catalog.store import (
     BLOCK_ATTEMPTS_MAX,
     ROWID_KEY,
@@ -189,18 +189,19 @@ class SequenceState:
         self.last = None
 
 
-def _sequence(catalog: Catalog, oid: int) -> SequenceDesc:
-    found = catalog.by_id(oid)
+def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -> SequenceDesc:
+    found = context.catalog.by_id(oid)
     if not isinstance(found, SequenceDesc):
         name = getattr(found, "name", None)
         if name is None:
             raise sql_error("42P01", f"could not open relation with OID {oid}")
         raise sql_error("42809", f'"{name}" is not a sequence')
+    context.must_have(found, any_of)
     return found
 
 
 def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
-    sequence, info = _sequence(context.catalog, oid), context.info
+    sequence, info = _sequence(context, oid, UPDATE + USAGE * (function == "nextval")), context.info
     if info.parameters is not None and info.parameters.show("transaction_read_only") == "on":
         temporary = context.catalog.schema(info.temporary, info.database_id)
         if temporary is None or temporary.id != sequence.schema_id:
@@ -213,7 +214,7 @@ def _nextval(context: CatalogContext, oid: int) -> int:
 
 
 def _currval(context: CatalogContext, oid: int) -> int:
-    sequence = _sequence(context.catalog, oid)
+    sequence = _sequence(context, oid)
     value = _state(context).current.get(sequence.id)
     if value is None:
         raise sql_error("55000", f'currval of sequence "{sequence.name}" is not yet defined in this session')
@@ -225,6 +226,8 @@ def _lastval(context: CatalogContext) -> int:
     value = None if state.last is None else state.current[state.last]
     if value is None:
         raise sql_error("55000", "lastval is not yet defined in this session")
+    if isinstance(last := context.catalog.by_id(state.last or 0), SequenceDesc):
+        context.must_have(last, SELECT + USAGE)
     return value
 
 
@@ -234,14 +237,14 @@ class NeedCounter(NeedNumbers):
 
 def _next(context: CatalogContext, oid: int) -> int:
     """The last value that was, or may have been, given out; the first one before that."""
-    sequence = _sequence(context.catalog, oid)
+    sequence = _sequence(context, oid)
     counter = _taken(context, sequence)
     value = _value(sequence, counter.taken - counter.called, counter.shift)
     return max(sequence.lowest, min(value, sequence.max_value))  # a block may reach beyond the end
 
 
 def _called(context: CatalogContext, oid: int) -> bool:
-    return _taken(context, _sequence(context.catalog, oid)).called
+    return _taken(context, _sequence(context, oid)).called
 
 
 def _taken(context: CatalogContext, sequence: SequenceDesc) -> Counter:

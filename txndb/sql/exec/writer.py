@@ -27,7 +27,7 @@ from txndb.sql.exec.context import Changed, ExecContext
 from txndb.sql.exec.operators.base import Rows
 from txndb.sql.exec.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Bound
-from txndb.sql.plan.physical import PARTITION_CHECK
+from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
 from txndb.txn.api import Lock, Txn
 
 Write = tuple[bytes, bytes]
@@ -60,10 +60,17 @@ class Constraints:
         table = codec.table
         self.not_null = tuple((c.position, c.name) for c in table.columns if c.not_null)
         self.checks: list[tuple[str, Batch]] = []
+        self._policies: dict[str, Batch] = {}
+        """By event; under "" those of the statement's own."""
         for name, expr in checks:
             gen = Codegen(layout, params)
             body = f"[r for r in rows if {gen.falsity(expr)}]"
-            self.checks.append((name, gen.function("rows, p, ctx", body)))
+            violating = gen.function("rows, p, ctx", body)
+            if name.startswith(POLICY_CHECK):
+                self._policies[name.removeprefix(POLICY_CHECK)] = violating
+                self._policies.setdefault("", violating)
+            else:
+                self.checks.append((name, violating))
         self.generate: Batch | None = None
         """Makes rows complete: `(rows, p, ctx) -> rows`; None where nothing is generated."""
         if generated:
@@ -72,26 +79,30 @@ class Constraints:
             cells = [gen.value(made[p]) if p in made else f"r[{p}]" for p in range(codec.width)]
             self.generate = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
 
-    async def first_violation(self, rows: Rows, x: ExecContext) -> tuple[int, SqlError] | None:
+    async def first_violation(
+        self, rows: Rows, x: ExecContext, event: str = ""
+    ) -> tuple[int, SqlError] | None:
         """The first row that violates one, by its number, and its error."""
         try:
-            await self._test(rows, x)
+            await self._test(rows, x, event)
         except SqlError as error:
             for i in range(len(rows) - 1):
                 try:
-                    await self._test(rows[i : i + 1], x)
+                    await self._test(rows[i : i + 1], x, event)
                 except SqlError as own:
                     return i, own
             return len(rows) - 1, error
         return None
 
-    async def test(self, rows: Rows, x: ExecContext) -> None:
+    async def test(self, rows: Rows, x: ExecContext, event: str = "") -> None:
         """Raise for the first row that violates one."""
-        found = await self.first_violation(rows, x)
+        found = await self.first_violation(rows, x, event)
         if found is not None:
             raise found[1]
 
-    async def _test(self, rows: Rows, x: ExecContext) -> None:
+    async def _test(self, rows: Rows, x: ExecContext, event: str) -> None:
+        if self._policies:
+            await x.call(self._policies[event], rows)
         for position, name in self.not_null:
             for row in rows:
                 if row[position] is None:
@@ -108,7 +119,7 @@ class Constraints:
                     schema="public",
                     table=table,
                     constraint=name,
-                )
+                ).showing(self.codec.table, self._shown())
 
     def _null(self, row: Row, name: str) -> SqlError:
         table = self.codec.table.name
@@ -119,7 +130,10 @@ class Constraints:
             schema="public",
             table=table,
             column=name,
-        )
+        ).showing(self.codec.table, self._shown())
+
+    def _shown(self) -> list[int]:
+        return [column.position for column in self.codec.table.columns if not column.hidden]
 
     def _failing(self, row: Row) -> str:
         parts = []
@@ -148,7 +162,7 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
         schema="public",
         table=table.name,
         constraint=index.name,
-    )
+    ).showing(table, index.columns)
 
 
 def has_aftermath(table: TableDesc) -> bool:

@@ -24,6 +24,7 @@ from txndb.sql.catalog.descriptors import (
     is_rowid,
 )
 from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.rights.acls import INSERT, SELECT, UPDATE
 from txndb.sql.parse import ast
 from txndb.sql.plan.bind_expr import ExprBinder, start_of, target_places
 from txndb.sql.plan.bind_from import bind_from, make_scan
@@ -34,7 +35,7 @@ from txndb.sql.plan.domains import constrained
 from txndb.sql.plan.expr import Bound, Call, Col, Const, MakeArray, columns_of, transform
 from txndb.sql.plan.families import is_stand_in, partition_condition
 from txndb.sql.plan.fields import all_fields
-from txndb.sql.plan.functions import served
+from txndb.sql.plan.functions import identity_value, served
 from txndb.sql.plan.inline import all_inlined, inlined
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, ValuesRows
@@ -125,6 +126,8 @@ def default_of(st: Statement, column: ColumnDesc) -> Bound:
     if column.sequence_id:
         sequence = st.catalog.by_id(column.sequence_id)
         if isinstance(sequence, SequenceDesc) and text == next_value_text(sequence.name):
+            if column.identity:
+                return assign(st, identity_value(st, sequence.id), column)
             text = f"nextval('{sequence.id}'::regclass)"  # found whatever the search path is
     return bind_default(st, column, parse_expression(text))
 
@@ -200,6 +203,7 @@ class DmlBinder:
                     raise sql_error("42601", f'multiple assignments to same column "{column.name}"')
                 raise sql_error("42701", f'column "{name}" specified more than once', position=position)
             found.append(column)
+        self.target.needs(INSERT, [column.position for column in found])
         return found
 
     def _insert_source(self, table: TableDesc, node: ast.Insert) -> Logical:
@@ -314,6 +318,9 @@ class DmlBinder:
 
     def _conflict(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> Conflict:
         arbiters = self._arbiters(self.target.stored, node)
+        for index in self.target.stored.named_indexes:
+            if index.id in arbiters:
+                self.target.needs(SELECT, index.columns)
         if node.action == "NOTHING":
             return Conflict(arbiters, False)
         if not arbiters:
@@ -473,7 +480,7 @@ class DmlBinder:
                     and (column.position not in made or column.position in partly)
                 ):
                     partly.add(column.position)
-                    old = made.get(column.position, own.lookup((name,))[0].col)
+                    old = made.get(column.position, own.lookup((name,))[0].read())
                     made[column.position] = self._part(column, node.target, value, place, exprs, old)
                     continue
                 if column.position in made:
@@ -494,6 +501,7 @@ class DmlBinder:
                     )
                 else:
                     made[column.position] = assign(self.st, value, column, place)
+        self.target.needs(UPDATE, made)
         return tuple(self._whole(made, partly).items())
 
     def _assigned(self, node: ast.Assignment, exprs: ExprBinder) -> Iterator[tuple[Bound | None, int]]:

@@ -845,7 +845,7 @@ def resolve_column(statement: Statement, scope: Scope, node: ast.ColumnRef) -> B
                 statement.mentions.append(
                     (found[0].relation_id, replace(node, parts=(found[0].table, found[0].name)))
                 )
-            return _through(statement, chain, found[0].col)
+            return _through(statement, chain, found[0].read())
         if len(node.parts) == 2 and current.has_table(node.parts[0]):
             break  # the table hides one of the same name further out
         chain.append(current)
@@ -866,7 +866,7 @@ def whole_row(statement: Statement, scope: Scope, table: str) -> Bound | None:
     if current is None or not table:
         return None
     fields = tuple(
-        _through(statement, chain, c.col) for c in current.columns if c.table == table and c.listed
+        _through(statement, chain, c.read()) for c in current.columns if c.table == table and c.listed
     )
     names = tuple(c.name for c in current.columns if c.table == table and c.listed)
     type_ = type_of_row(statement, [c for c in current.columns if c.table == table and c.listed])

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.families import members_of
+from txndb.sql.catalog.rights.acls import SELECT
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
@@ -31,6 +32,7 @@ from txndb.sql.plan.logical import (
     WorkingRows,
     is_volatile_plan,
 )
+from txndb.sql.plan.policies import readable
 from txndb.sql.plan.recursion import bind_recursive, names_itself, reference
 from txndb.sql.plan.sampling import sampled
 from txndb.sql.plan.scope import Change, Common, Scope, ScopeColumn, Statement
@@ -82,7 +84,7 @@ def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Sc
             return plan
         case ast.SampledTable():
             exprs = binder.exprs(scope.beside(), "functions in FROM")
-            return sampled(exprs, item, _table(binder, item.table, scope))
+            return _table(binder, item.table, scope, partial(sampled, exprs, item))
         case ast.SubqueryRef():
             plan, names = binder.bind_query(item.query, lateral or scope.beside())
             alias = item.alias.name if item.alias else ""
@@ -109,7 +111,15 @@ def _name_columns(
     scope.schemas.setdefault(alias, "")
 
 
-def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
+def _table(
+    binder: QueryBinder, item: ast.TableRef, scope: Scope, some: Callable[[Logical], Logical] | None = None
+) -> Logical:
+    plan = _all_rows(binder, item, scope)
+    rows = plan if some is None else some(plan)
+    return readable(binder, plan, rows) if isinstance(plan, Scan) else rows
+
+
+def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
     st = binder.st
     if item.name.schema is None:
         found = st.find_cte(item.name.name)
@@ -120,6 +130,7 @@ def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
     scope.schemas[alias] = "" if item.alias else item.name.schema or _schema_of(st, relation)
     if isinstance(relation, VirtualTable):
         cols = [st.new_col(type_by_oid(c.type_oid), c.name, not c.not_null) for c in relation.columns]
+        st.demands.on_system(relation)
         st.system_scans.append((relation, frozenset(col.id for col in cols)))
         before = len(scope.columns)
         _name_columns(scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
@@ -127,17 +138,23 @@ def _table(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
             named.starred = named.listed = not column.hidden
         scope.marks.update((alias, col) for col in cols if not col.nullable)
         return VirtualScan(tuple(cols), relation, alias)
+    demand = st.demands.on(relation)
+    demand.add(SELECT)
     if isinstance(relation, ViewDesc | SequenceDesc):
         if isinstance(relation, ViewDesc):
-            plan, names = bind_view(binder, relation), [column.name for column in relation.columns]
+            with st.demands.through(demand):
+                plan, names = bind_view(binder, relation), [column.name for column in relation.columns]
         else:
             plan, names = _sequence_row(binder, relation)
         _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
+        scope.read_from(demand)
         return plan
     scan = named_scan(st, relation, alias, only=item.name.only)
     relation = scan.table
     visible = [(c.name, col) for c, col in zip(relation.columns, scan.columns, strict=True) if not c.hidden]
     _name_columns(scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias, item.pos)
+    scope.read_from(demand)
+    st.demands.of_scans[scan.columns[0].id] = demand
     for stored, col in zip(relation.columns, scan.columns, strict=True):
         if stored.position == relation.primary.columns[0]:
             scope.marks[alias] = col
@@ -350,4 +367,6 @@ def _join(binder: QueryBinder, item: ast.Join, scope: Scope, before: Scope | Non
         _name_columns(
             scope, item.alias.name, [c.name for c in shown], [c.col for c in shown], item.alias, item.pos
         )
+        for named, column in zip(reversed(scope.columns), reversed(shown), strict=False):
+            named.source = column.source
     return plan

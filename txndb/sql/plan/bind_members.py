@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
 from txndb.sql.catalog.families import index_above, members_of, parents_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan.bind_dml import BoundDml, DmlBinder, default_of
 from txndb.sql.plan.bind_from import make_scan, over_columns
-from txndb.sql.plan.expr import Bound, Const, columns_of
+from txndb.sql.plan.expr import Bound, Col, Const, columns_of, transform
 from txndb.sql.plan.families import levels_of, partition_condition
-from txndb.sql.plan.physical import ConflictClause, ConstantRows, FamilyPlan, InsertPlan
+from txndb.sql.plan.physical import POLICY_CHECK, ConflictClause, ConstantRows, FamilyPlan, InsertPlan
 from txndb.sql.plan.related import use_children, use_parents
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.core import TEXT
@@ -54,11 +54,21 @@ def _member(st: Statement, bound: BoundDml, table: TableDesc) -> InsertPlan:
         table=table,
         source=ConstantRows(layout={}, width=len(cells), exprs=()),
         layout={col.id: c.position for c, col in zip(table.columns, cols, strict=True)},
-        checks=binder.checks(table, cols),
+        checks=(*_policy_checks(bound, table, cols), *binder.checks(table, cols)),
         generated=binder.generated(table, cols),
         conflict=conflict,
         from_family=tuple(cells),
     )
+
+
+def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> Iterator[tuple[str, Bound]]:
+    """Those of the table that is named, over a member's row: its triggers may have changed that."""
+    own = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
+    same: dict[int, Bound] = {col.id: own[col.name] for col in bound.columns[:-2]}
+    same[bound.columns[-2].id] = Const(bound.columns[-2].type, table.id)
+    for name, test in bound.checks:
+        if name.startswith(POLICY_CHECK):
+            yield name, transform(test, lambda part: same.get(part.id) if isinstance(part, Col) else None)
 
 
 def _is_part(catalog: Catalog, table: TableDesc, index: IndexDesc, wanted: Collection[int]) -> bool:

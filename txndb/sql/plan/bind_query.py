@@ -52,8 +52,8 @@ from txndb.sql.plan.logical import (
     SortItem,
     ValuesRows,
     Window,
-    transform_up,
 )
+from txndb.sql.plan.policies import lockable
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.sets import add_sets, contains_set
 from txndb.sql.plan.subqueries import Beforehand, columns_read
@@ -475,15 +475,21 @@ class SelectBinder:
         if waits != {"BLOCK"}:
             self.nowait = "NOWAIT" in waits
             self.claims = tuple(_claims(plan, names))
-            return plan
+            keys = [column for _, columns in self.claims for column in columns]
+            plan = _with_keys(plan, keys)
+            if not set(keys) <= set(plan.columns):
+                raise sql_error("0A000", "rows that are grouped or combined cannot be locked")
 
         def lock(node: Logical) -> Logical:
             if isinstance(node, Scan) and (not names or node.alias in names):
-                return msgspec.structs.replace(node, lock=2 if exclusive else 1)
-            return node
+                if waits == {"BLOCK"}:
+                    node = msgspec.structs.replace(node, lock=2 if exclusive else 1)
+                return lockable(self.queries, node)
+            if isinstance(node, Apply) and not node.kind.startswith("lateral"):  # its subquery is only read
+                return node.with_inputs((lock(node.input), node.subplan))
+            return node.with_inputs(tuple(map(lock, node.inputs())))
 
-        locked: Logical = transform_up(plan, lock)
-        return locked
+        return lock(plan)
 
     def _targets(self) -> list[_Target]:
         targets: list[_Target] = []
@@ -678,6 +684,17 @@ def _claims(plan: Logical, names: set[str]) -> Iterator[tuple[TableDesc, tuple[C
     yield from _claims_below(plan, names)
 
 
+def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
+    """Views and subqueries hand on these columns too."""
+    if isinstance(plan, Distinct):
+        return plan
+    plan = plan.with_inputs(tuple(_with_keys(one, keys) for one in plan.inputs()))
+    if not isinstance(plan, Project):
+        return plan
+    more = tuple(key for key in keys if key in plan.input.columns and key not in plan.columns)
+    return Project((*plan.columns, *more), plan.input, (*plan.exprs, *more))
+
+
 def _claims_below(plan: Logical, names: set[str]) -> Iterator[tuple[TableDesc, tuple[Col, ...]]]:
     in_expression = isinstance(plan, Apply) and not plan.kind.startswith("lateral")
     for child in plan.inputs()[: 1 if in_expression else None]:
@@ -706,11 +723,11 @@ def expand_star(scope: Scope, star: ast.Star) -> list[tuple[str, Bound]]:
     if not star.qualifier:
         if not scope.tables:
             raise sql_error("42601", "SELECT * with no tables specified is not valid", position=star.pos)
-        return [(c.name, c.col) for c in scope.columns if c.starred]
+        return [(c.name, c.read()) for c in scope.columns if c.starred]
     table = star.qualifier[-1]
     if not scope.has_table(table):
         raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=star.pos)
-    return [(c.name, c.col) for c in scope.columns if c.table == table and c.listed]
+    return [(c.name, c.read()) for c in scope.columns if c.table == table and c.listed]
 
 
 def output_name(node: ast.Expr) -> str:

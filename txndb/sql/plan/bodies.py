@@ -202,7 +202,7 @@ def plan_sql_body(st: Statement, function: FunctionDesc) -> list[SqlType] | None
                 st.mentions,
                 st.stars,
             )
-            output = plan_statement(own, sql.node).output
+            output = plan_statement(own, sql.node, to_run=False).output
         elif function.form:
             raise FeatureNotSupportedError(
                 "only queries and data changes are supported in an unquoted function body"

@@ -98,6 +98,8 @@ def bind_routine(
     if node.within or (of_groups and function.aggregate is None):
         raise sql_error("42809", f"{function.name} is not an aggregate function", position=node.pos)
     st.names(function.id, node)
+    if function.aggregate or (node.pos and st.demands.kept_uses is None):  # the others when they are called
+        st.demands.functions.append(function)
     return _call(binder, node, function, found, args, defined)
 
 

@@ -23,6 +23,7 @@ from txndb.sql.plan.access import (
 from txndb.sql.plan.appending import append_members
 from txndb.sql.plan.decorrelate import decorrelated
 from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, is_volatile, transform, walk
+from txndb.sql.plan.leaks import is_leakproof
 from txndb.sql.plan.physical import (
     AppendRows,
     ApplyRows,
@@ -570,6 +571,8 @@ def _lookup(
     if not isinstance(node.right, lo.Scan) or not pairs:
         return None
     scan = node.right
+    if scan.guarded and scan.members is not None and not all(map(is_leakproof, node.conditions)):
+        return None  # they would be among the scan's filters, which have no order
     if scan.members is not None:
         return _lookup_in_family(node, scan) if left.rows <= FAMILY_LOOKUPS_MAX else None
     by_id = {c.id: c for c in scan.columns}

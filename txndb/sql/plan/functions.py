@@ -11,6 +11,8 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql import types
+from txndb.sql.catalog.rights.authority import role_name
+from txndb.sql.catalog.virtual import CatalogFunction
 from txndb.sql.parse import ast
 from txndb.sql.plan.argumentnames import by_position
 from txndb.sql.plan.coerce import coerce, common_type, resolve_type_name, type_display
@@ -224,11 +226,20 @@ def _catalog_call(st: Statement, name: str, args: list[Bound], found: Any) -> Bo
     return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
 
 
+def identity_value(st: Statement, sequence_id: int) -> Bound:
+    """The next one of an identity column, for which nobody needs a right on its sequence."""
+    return _catalog_call(st, "nextval", [Const(type_by_oid(2205), sequence_id)], _IDENTITY)
+
+
+_IDENTITY = CatalogFunction("nextval", (2205,), 20, lambda c, oid: c.sequences.nextval(c.catalog.by_id(oid)))
+
+
 def value_function(st: Statement, node: ast.SqlValueFunction) -> Bound:
     """`current_timestamp` and its kin."""
     name = node.name
     if name in ("current_user", "user", "session_user", "current_role", "system_user"):
-        return Const(NAME, st.info.user)
+        role_id = st.info.session_role_id if name in ("session_user", "system_user") else st.info.role_id
+        return Const(NAME, role_name(st.catalog, role_id))
     if name == "current_catalog":
         return Const(NAME, st.info.database)
     if name == "current_schema":

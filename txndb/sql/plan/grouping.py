@@ -22,7 +22,7 @@ from txndb.sql.plan.expr import (
 )
 from txndb.sql.plan.groupingsets import group_by_sets
 from txndb.sql.plan.joins import PRESENT
-from txndb.sql.plan.logical import Aggregation, Apply, Filter, Join, Logical, Project, Scan
+from txndb.sql.plan.logical import Aggregation, Apply, Barrier, Filter, Join, Logical, Project, Scan
 from txndb.sql.plan.scope import Statement
 
 N = TypeVar("N", bound=Bound)
@@ -193,7 +193,7 @@ def _dependent_columns(
 def _scans(plan: Logical) -> list[Scan]:
     if isinstance(plan, Scan):
         return [plan]
-    if isinstance(plan, Filter):
+    if isinstance(plan, Filter | Barrier):
         return _scans(plan.input)
     if isinstance(plan, Apply) or (isinstance(plan, Project) and PRESENT in (c.name for c in plan.columns)):
         return _scans(plan.input)

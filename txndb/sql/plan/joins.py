@@ -142,7 +142,7 @@ def _take_name(side: Scope, name: str, word: str) -> Bound:
     if len(found) > 1:
         raise sql_error("42702", f'common column name "{name}" appears more than once in {word} table')
     found[0].unqualified = found[0].starred = False
-    return found[0].col
+    return found[0].read()
 
 
 def _merged(kind: str, left: Bound, right: Bound) -> Bound:

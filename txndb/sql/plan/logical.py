@@ -56,6 +56,8 @@ class Scan(Logical, frozen=True, eq=False):
     levels: dict[int, Level] = {}
     probes: tuple[int, ...] = ()
     """Spare parameters, by which a join may hand its other side's columns to a family."""
+    guarded: bool = False
+    """Its filters hide rows (`Barrier`)."""
 
 
 class VirtualScan(Logical, frozen=True, eq=False):
@@ -95,6 +97,19 @@ class Filter(Logical, frozen=True, eq=False):
 
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
         return Filter(inputs[0].columns, inputs[0], self.conditions)
+
+
+class Barrier(Logical, frozen=True, eq=False):
+    """The rows that policies or a view let a role see: nothing of the statement that could tell of a row gets below.
+    It is there until conditions have their places (`rules.push_filters`)."""
+
+    input: Logical
+
+    def inputs(self) -> tuple[Logical, ...]:
+        return (self.input,)
+
+    def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
+        return Barrier(inputs[0].columns, inputs[0])
 
 
 class Project(Logical, frozen=True, eq=False):

@@ -16,11 +16,12 @@ from typing import Final, NamedTuple
 
 from txndb.errors import TxndbError, sql_error
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import FunctionDesc
+from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, FunctionDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.functions import SET_RETURNING, set_returning
 from txndb.sql.plan.scope import Statement
+from txndb.sql.types import function_exists
 from txndb.sql.types.core import ANY, SqlType, type_by_oid
 from txndb.sql.types.functions import resolve
 from txndb.sql.types.functions.scalar import not_unique
@@ -51,6 +52,10 @@ def visible_functions(
     if not found:
         return []
     path = [name for name in st.schemas_of(parts, position) if len(parts) > 1 or name != st.info.temporary]
+    in_public = [one for one in found if one.schema_id == PUBLIC_SCHEMA_ID]
+    if not position and len(parts) == 1 and (in_public or function_exists(parts[0])):
+        # Or a user could have a CHECK call a function of his own, by his search path.
+        found = [one for one in found if one in in_public or st.demands.user.of(one.owner_id).superuser]
     ids = [schema.id for name in path if (schema := st.catalog.schema(name, st.info.database_id))]
     return sorted(((ids.index(f.schema_id), f) for f in found if f.schema_id in ids), key=itemgetter(0))
 

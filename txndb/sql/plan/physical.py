@@ -330,6 +330,10 @@ class OutputColumn(msgspec.Struct, frozen=True):
     position: int = 0
 
 
+POLICY_CHECK: Final = "\0"
+"""With an event, the name among `checks` of what policies ask of a new row. It raises its own error."""
+
+
 class ConflictClause(msgspec.Struct, frozen=True):
     """ON CONFLICT: `arbiters` are unique indexes' ids (() = any). For DO UPDATE, expressions are over the existing
     row (slots 0..) and the row proposed (slots from the table's width on)."""

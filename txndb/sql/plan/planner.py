@@ -18,6 +18,7 @@ from txndb.sql.plan.bind_from import bind_common, plan_change
 from txndb.sql.plan.bind_members import bind_members
 from txndb.sql.plan.bind_merge import bind_merge
 from txndb.sql.plan.bind_query import QueryBinder
+from txndb.sql.plan.bind_rights import with_rights
 from txndb.sql.plan.calls import bind_routine
 from txndb.sql.plan.choose import choose, compact
 from txndb.sql.plan.expr import Bound, Call, Col, Const
@@ -54,8 +55,10 @@ def rewrite(plan: Logical, trace: Trace | None = None) -> Logical:
     return plan
 
 
-def plan_statement(st: Statement, node: ast.Statement) -> Plan:
-    """Plan a query or a data change. Parameters nothing gave a type are text."""
+def plan_statement(st: Statement, node: ast.Statement, *, to_run: bool = True) -> Plan:
+    """Plan a query or a data change. Parameters nothing gave a type are text. 42501 without the rights for it, unless
+    the plan is only to be looked at."""
+    st.demands.with_policies = to_run
     if st.variables is not None:
         node = st.variables.prepared(st, node)
     body = node.body if isinstance(node, ast.Query) else None
@@ -64,6 +67,8 @@ def plan_statement(st: Statement, node: ast.Statement) -> Plan:
     plan = _plan_query(st, node) if isinstance(node, ast.Query) else _plan_change(st, node)
     read = len(st.changes)
     _check_unnamed(st)
+    if to_run:
+        st.demands.must_be_met()
     if st.changes:
         changes = tuple((change.number, change.plan.root) for change in st.changes)
         plan = msgspec.structs.replace(plan, changes=changes, locks=True, changes_read=read)
@@ -101,18 +106,21 @@ def _wants_constants(node: Root) -> bool:
 
 
 def _plan_change(st: Statement, node: ast.Statement) -> Plan:
+    binder = DmlBinder(st)
     match node:
         case ast.Insert():
-            return _plan_dml(st, DmlBinder(st).insert(node))
+            bound = binder.insert(node)
         case ast.Update():
-            return _plan_dml(st, DmlBinder(st).update(node))
+            bound = binder.update(node)
         case ast.Delete():
-            return _plan_dml(st, DmlBinder(st).delete(node))
+            bound = binder.delete(node)
         case ast.Merge():
-            return _plan_dml(st, bind_merge(DmlBinder(st), node))
+            bound = bind_merge(binder, node)
         case CallProcedure():
             return _plan_call(st, node)
-    raise FeatureNotSupportedError(f"{type(node).__name__} cannot be planned", position=node.pos)
+        case _:
+            raise FeatureNotSupportedError(f"{type(node).__name__} cannot be planned", position=node.pos)
+    return _plan_dml(st, with_rights(binder, bound))
 
 
 def _plan_call(st: Statement, node: CallProcedure) -> Plan:

@@ -8,11 +8,13 @@ from typing import Any, cast
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.rights.acls import CREATE, SELECT
 from txndb.sql.catalog.rowtypes import schemas_for
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.parse import ast
+from txndb.sql.plan.demands import Demand, Demands
 from txndb.sql.plan.expr import OUTER_PARAM, Bound, Col, Param
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.core import UNKNOWN, SqlType
@@ -30,6 +32,14 @@ class ScopeColumn(msgspec.Struct):
     """The table or view that has it under this very name."""
     listed: bool = True
     """Whether it is one of `table.*`."""
+    source: tuple[Demand, int] | None = None
+    """Its relation, and its position there."""
+
+    def read(self) -> Bound:
+        """Its value, for which the statement needs a right."""
+        if self.source is not None:
+            self.source[0].add(SELECT, self.source[1:])
+        return self.col
 
 
 class Common(msgspec.Struct):
@@ -64,6 +74,7 @@ class Statement:
         self.catalog = catalog
         self.info = info
         self.virtual = virtual
+        self.demands = Demands(info.authority(catalog))
         self.param_types = param_types
         self.context = context
         """The EvalContext for reading literals whose text depends on the session (time zone, names)."""
@@ -123,6 +134,8 @@ class Statement:
     def schemas_of(self, parts: Sequence[str], position: int) -> tuple[str, ...]:
         """Where a function or type is looked for. A kept expression, which has no positions, names every schema but
         public, and so means the same to all sessions."""
+        if position and self.demands.kept_uses is None:
+            return self.info.schemas_to_search(self.catalog, parts[-2] if len(parts) > 1 else None, position)
         path = schemas_for(self.info, parts)
         return path if position or len(parts) > 1 else ("public", *path)
 
@@ -160,7 +173,7 @@ class Statement:
             {table.name: Common(table, before + (len(tables) if table.recursive else at), scope)}
             for at, table in enumerate(tables)
         ]
-        for at, table in enumerate(tables):
+        for at, table in enumerate(tables if self.demands.kept_uses is None else ()):
             self.unnamed[table] = scope, [*self.ctes, *(frames if table.recursive else frames[:at])]
         self.ctes += frames
         self.is_top = False
@@ -213,22 +226,36 @@ class Statement:
         return system or self.catalog.schema(name, self.info.database_id) is not None
 
     def _schemas(self, name: ast.Name) -> tuple[str, ...]:
-        if name.schema is not None:
-            return (self.info.temporary if name.schema == "pg_temp" else name.schema,)
-        return ("pg_catalog", *self.info.search_path)
+        uses, here = self.demands.kept_uses, self.info.database_id
+        if uses is None:
+            path = self.info.schemas_to_search(self.catalog, name.schema, name.pos)
+        else:
+            path = schemas_for(self.info, name.parts)
+            for one in path:  # nobody puts a relation of his own in the place of the one that was meant
+                schema = self.catalog.schema(one, here)
+                if (
+                    schema
+                    and (found := self.catalog.relation(here, name.name, schema.id))
+                    and found.id in uses
+                ):
+                    path = (one,)
+                    break
+        return path if name.schema is not None else ("pg_catalog", *path)
 
 
 def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
-    """The schema in which an object of that name is created."""
-    path = [schema for schema in info.search_path if schema != info.temporary]
+    """The schema in which an object of that name is created; 42501 without the right to."""
+    path = [schema for schema in info.path_to_keep(statement_catalog) if schema != info.temporary]
+    if name.schema is None and not path and set(info.search_path) - {info.temporary}:
+        raise sql_error("3F000", "no schema has been selected to create in", position=name.pos)
     schema = name.schema or (path[0] if path else "public")
-    if schema == "public":
-        return PUBLIC_SCHEMA_ID
     found = statement_catalog.schema(schema, info.database_id)
     if found is None:
         if schema in ("pg_catalog", "information_schema"):
             raise sql_error("42501", f'permission denied to create "{name}"', position=name.pos)
         raise sql_error("3F000", f'schema "{schema}" does not exist', position=name.pos)
+    if schema != info.temporary and not info.authority(statement_catalog).has(found, CREATE):
+        raise sql_error("42501", f"permission denied for schema {schema}", position=name.pos)
     return found.id
 
 
@@ -276,6 +303,12 @@ class Scope:
         self.tables.append(alias)
         for name, col in zip(names, cols, strict=True):
             self.columns.append(ScopeColumn(name, alias, col))
+
+    def read_from(self, demand: Demand) -> None:
+        """The columns that were added last are those of a relation."""
+        shown = [column for column in getattr(demand.relation, "columns", ()) if not column.hidden]
+        for named, column in zip(reversed(self.columns), reversed(shown), strict=False):
+            named.source = demand, column.position
 
     def merge(self, other: Scope, *, position: int = 0) -> None:
         """The columns of another FROM item beside these."""

@@ -7,22 +7,26 @@ INSTEAD OF trigger for the event, which then stands for a table that stores noth
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.rights.acls import SELECT
+from txndb.sql.catalog.snapshot import Relation
+from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_from import make_scan, named_scan
 from txndb.sql.plan.bind_query import QueryBinder
+from txndb.sql.plan.demands import Demand
 from txndb.sql.plan.expr import Bound, Col, Const
 from txndb.sql.plan.families import as_family, is_family, table_oid
 from txndb.sql.plan.inline import inlined
-from txndb.sql.plan.logical import Filter, Logical, Project
+from txndb.sql.plan.logical import Barrier, Filter, Logical, Project
 from txndb.sql.plan.overloads import visible_functions
 from txndb.sql.plan.scope import Scope, ScopeColumn, Statement
 from txndb.sql.plan.views import bind_view, inside_view, query_of_view
@@ -49,12 +53,14 @@ class ChangeTarget:
         self.name = name.name
         self.views: list[ViewDesc] = []
         """The outermost first."""
-        found = st.find_relation(name)
+        self._demands: list[Demand] = []
+        """On each of the views, and on what is below them."""
+        found = self._find(name)
         while isinstance(found, ViewDesc) and not has_instead(found, event):
             self.views.append(found)
             with inside_view(st, found):
                 name = self._only_relation(found).name
-                found = st.find_relation(name)
+                found = self._find(name)
         self.instead = found if isinstance(found, ViewDesc) else None
         if isinstance(found, ViewDesc):
             self.table = view_as_table(found)
@@ -72,8 +78,31 @@ class ChangeTarget:
         """Those that views give to the table's columns, by position."""
         self.columns: dict[str, ColumnDesc | None] = {c.name: c for c in self.table.columns if not c.hidden}
         """The table's column for each name; None for what a view computes."""
+        self._stored_at = [[(c.position, c.position) for c in self.table.columns if not c.hidden]]
+        """For each of the demands: its relation's columns with those of the table that they are."""
         for depth in reversed(range(len(self.views))):
             self._map_columns(depth)
+
+    def _find(self, name: ast.Name) -> Relation | VirtualTable:
+        found = self._st.find_relation(name)
+        if not isinstance(found, VirtualTable):
+            self._demands.append(self._st.demands.on(found))
+        return found
+
+    def needs(self, right: str, positions: Iterable[int]) -> None:
+        """A right on these columns of the table, and on what they are in each view."""
+        wanted = set(positions)
+        for demand, places in zip(self._demands, self._stored_at, strict=True):
+            demand.add(right, [own for own, stored in places if stored in wanted])
+
+    def demand(self, rights: Iterable[str]) -> Demand:
+        """All is bound, and the statement does what these rights allow: what that asks of the table."""
+        for right in rights:
+            self.needs(right, ())
+        for view, above, below in zip(self.views, self._demands, self._demands[1:], strict=False):
+            if SELECT not in above.columns and cast(ast.Select, query_of_view(view.query).body).where is None:
+                below.columns.pop(SELECT, None)  # nobody reads what the view shows
+        return self._demands[-1]
 
     def _refused(self, view: ViewDesc) -> SqlError:
         hint = f"Provide an INSTEAD OF {self._event} trigger."
@@ -94,6 +123,8 @@ class ChangeTarget:
         self.columns = {
             name: stored.get(value.id) if isinstance(value, Col) else None for name, value in shown
         }
+        pairs = zip(view.columns, self.columns.values(), strict=True)
+        self._stored_at.insert(0, [(own.position, column.position) for own, column in pairs if column])
         if self._event != "DELETE" and not any(self.columns.values()):
             raise self._refused(view)
         for own, column in zip(view.columns, self.columns.values(), strict=True):
@@ -123,6 +154,7 @@ class ChangeTarget:
             select = cast(ast.Select, query_of_view(view.query).body)
             source = cast(ast.TableRef, select.from_[0])
             exprs = self._queries.exprs(_scope(source.alias or ast.Alias(source.name.name), columns), "")
+            exprs.scope.read_from(self._demands[at + 1])
             if at == len(self.views) - 1 and self.instead is None:
                 exprs.scope.columns.append(table_oid(self.table, cols, exprs.scope.tables[0]))
             with inside_view(self._st, view):
@@ -137,6 +169,7 @@ class ChangeTarget:
     def scope(self, cols: Sequence[Col], alias: str) -> Scope:
         """The names that the statement has for a row."""
         scope = _scope(ast.Alias(alias), self.seen(cols).columns)
+        scope.read_from(self._demands[0])
         if not self.views and self.instead is None and alias != "excluded":
             scope.columns.append(table_oid(self.table, cols, alias))
         return scope
@@ -147,8 +180,13 @@ class ChangeTarget:
         if self.instead is not None:
             below = bind_view(self._queries, self.instead)
             plan = Project(plan.columns, below, (*below.columns, Const(INT4, 0)))
-        conditions = tuple(condition for _, condition in self.seen(plan.columns).conditions)
-        return Filter(plan.columns, plan, conditions) if conditions else plan
+        conditions = dict(self.seen(plan.columns).conditions)
+        for at in reversed(range(len(self.views))):
+            if at in conditions:
+                plan = Filter(plan.columns, plan, (conditions[at],))
+            if self.views[at].is_set("security_barrier"):
+                plan = Barrier(plan.columns, plan)
+        return plan
 
     def checked(self, cols: Sequence[Col]) -> tuple[tuple[str, Bound], ...]:
         """The conditions that a row which is written must meet, with the names of their views."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import lru_cache
 from itertools import pairwise
 from typing import Final, Protocol
@@ -18,9 +18,10 @@ import msgspec
 from txndb.errors import TxndbError
 from txndb.sql.catalog.descriptors import ViewDesc
 from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.rights.authority import Authority
 from txndb.sql.parse import ast, parse_one
 from txndb.sql.parse.tokens import tokenize
-from txndb.sql.plan.logical import Logical
+from txndb.sql.plan.logical import Barrier, Logical
 from txndb.sql.plan.scope import Scope, ScopeColumn, Statement
 
 _QUOTED: Final = re.compile(r"'(?>[^']|'')*+'")
@@ -50,14 +51,24 @@ def bind_view(binder: QueryBinder, view: ViewDesc) -> Logical:
     """The view's rows."""
     st = binder.st
     with inside_view(st, view):
-        return binder.bind_query(query_of_view(view.query), Scope())[0]
+        plan = binder.bind_query(query_of_view(view.query), Scope())[0]
+    return Barrier(plan.columns, plan) if view.is_set("security_barrier") else plan
+
+
+def inside_view(st: Statement, view: ViewDesc) -> AbstractContextManager[None]:
+    """Names mean what they meant to who made the view, and its owner's rights count."""
+    return inside_text(st, view.search_path, view.uses, st.demands.inside(view))
 
 
 @contextmanager
-def inside_view(st: Statement, view: ViewDesc) -> Iterator[None]:
-    """Names mean what they meant to who made the view."""
+def inside_text(
+    st: Statement, path: tuple[str, ...], uses: tuple[int, ...], authority: Authority
+) -> Iterator[None]:
+    """Bind what the catalogue keeps, apart from the names of the statement."""
     saved = st.ctes, st.info, st.variables, st.mentions, st.stars
-    st.ctes, st.info = [], msgspec.structs.replace(st.info, search_path=view.search_path)
+    outer = st.demands.authority, st.demands.kept_uses
+    st.demands.authority, st.demands.kept_uses = authority, uses
+    st.ctes, st.info = [], msgspec.structs.replace(st.info, search_path=path)
     st.variables = st.mentions = st.stars = None
     try:
         yield
@@ -66,6 +77,7 @@ def inside_view(st: Statement, view: ViewDesc) -> Iterator[None]:
         raise
     finally:
         st.ctes, st.info, st.variables, st.mentions, st.stars = saved
+        st.demands.authority, st.demands.kept_uses = outer
 
 
 def star_text(columns: list[ScopeColumn]) -> str:

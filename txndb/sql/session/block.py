@@ -19,6 +19,7 @@ from txndb.errors import (
 )
 from txndb.ids import Timestamp
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
+from txndb.sql.catalog.rights.past import with_rights_of
 from txndb.sql.catalog.snapshot import Catalog, touched
 from txndb.sql.catalog.uses import Use
 from txndb.sql.exec.deferred import Deferred
@@ -44,6 +45,7 @@ class SavepointMark:
     """One SAVEPOINT: the write buffer's mark and what else it takes back."""
 
     __slots__ = (
+        "audited",
         "catalog",
         "deferred",
         "garbage",
@@ -68,6 +70,7 @@ class SavepointMark:
         self.mark = mark
         self.locks = block.txn.lock_mark() if block.txn is not None else (0, 0)
         self.catalog = block.catalog
+        self.audited = block.audited
         self.garbage = len(block.garbage)
         self.deferred = block.deferred.mark()
         self.wishes = len(block.wishes) if block.wishes is not None else 0
@@ -86,6 +89,7 @@ class Block:
     """
 
     __slots__ = (
+        "audited",
         "base",
         "catalog",
         "dead",
@@ -141,6 +145,8 @@ class Block:
         self.must_be_newest = False
         """An attempt before it found something outdated only while it ran."""
         self.own_ddl = False
+        self.audited: tuple[str, ...] = ()
+        """For the log, once it has committed."""
         self.plans: dict[Any, Any] = {}
         """Plans made under own DDL."""
         self.savepoints: list[SavepointMark] = []
@@ -225,6 +231,8 @@ class Block:
             age = self.txn.age if self.txn is not None else None
             if past:
                 lease = await leases.acquire_at(self.view)
+                with reading(self.services, None) as today:
+                    lease.catalog = with_rights_of(await today.noting_catalog(), lease.catalog)
             else:
                 held = leases.cached(age)
                 lease = held if held is not None else await self._unlocked(leases.acquire(age, self.view))
@@ -378,6 +386,8 @@ class Block:
                         self.txn.commit_within(self.tenure)
                 await self.txn.commit()
         except OutcomeUnknownError:
+            for line in self.audited:
+                self.services.statements.log(f"{line} -- outcome unknown")
             if self.lease is not None:
                 self.lease.note_use(self.lease.not_after)  # it may yet commit, up to there (D4)
             raise
@@ -387,6 +397,8 @@ class Block:
             raise
         finally:
             self.release()
+        for line in self.audited:
+            self.services.statements.log(line)
         self.grant_wishes()
 
     def grant_wishes(self) -> None:
@@ -439,6 +451,7 @@ class Block:
             self.catalog = found.catalog
         else:
             self.catalog = self.base
+        self.audited = found.audited
         del self.garbage[found.garbage :]
         self.deferred.back_to(found.deferred)
         if self.wishes is not None:

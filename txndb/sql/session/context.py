@@ -6,11 +6,13 @@ changed.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from txndb.ids import physical_us
 from txndb.sql import types
+from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
@@ -21,7 +23,8 @@ from txndb.sql.exec.sequences import NeedCounter, NeedSetval, SequenceState, rea
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.held import AdvisoryLocks, NeedLock
 from txndb.sql.session.api import Notice
-from txndb.sql.session.block import Block
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.identity import Identity
 from txndb.sql.session.notifications import Inbox
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
@@ -35,7 +38,7 @@ EPOCH_2000_US: Final = 946_684_800_000_000
 class SessionContext:
     """One session's."""
 
-    def __init__(self, services: SqlServices, info: SessionInfo, settings: Settings) -> None:
+    def __init__(self, services: SqlServices, info: SessionInfo, settings: Settings, role: RoleDesc) -> None:
         self.services = services
         self.info = info
         self.settings = settings
@@ -44,6 +47,8 @@ class SessionContext:
         self.inbox = info.inbox = Inbox(services.notifications, info)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
         """For functions that look into the catalogue; whoever plans or runs a statement puts its catalogue in."""
+        self.identity = info.identity = Identity(role, self.functions, settings)
+        settings.permit = self.identity.permit
         self.env = types.EvalContext(
             clock_us=lambda: services.wall_us() - EPOCH_2000_US,
             random=services.random,
@@ -75,12 +80,20 @@ class SessionContext:
         self.functions.catalog = noting
         return noting
 
+    @asynccontextmanager
+    async def looking(self, block: Block | None) -> AsyncIterator[Catalog]:
+        """`look_into` the newest catalogue, for a statement that does not begin its transaction's work."""
+        with reading(self.services, block if block is not None and block.started else None) as used:
+            yield self.look_into(await used.noting_catalog(), used)
+
     def take_settings(self) -> None:
         """The settings changed."""
         settings = self.settings
         self.parameters |= settings.reported()
         self.parameters["server_version"] = self.services.server_version
-        self.parameters["session_authorization"] = self.info.user
+        self.identity.take_settings()
+        self.parameters["session_authorization"] = self.identity.session_user.name
+        self.parameters["is_superuser"] = "on" if self.identity.outer_user.superuser else "off"
         self.waits = Waits(settings)
         self.reads_only = settings.get("default_transaction_read_only") == "on"
         self.isolation = settings.get("default_transaction_isolation")
@@ -88,11 +101,9 @@ class SessionContext:
         self.env.styles = settings.styles()
         self.env.search_configuration = settings.get("default_text_search_config")
         self.env.similarity_threshold = float(settings.get("pg_trgm.similarity_threshold"))
-        path = [p.strip().strip('"') for p in settings.get("search_path").split(",")]
-        self.info.search_along(tuple(p for p in path if p and p != "$user"))
         self.info.application_name = settings.get("application_name")
         self.info.settings = settings.values
-        self.env.schema = path[0] if path else ""
+        self.env.schema = next(iter(self.info.search_path), "")
 
     def exec_context(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
         """What a statement's operators run with in `block`."""

@@ -74,6 +74,9 @@ class Guard:
                     self.interrupt(bound[1])
         try:
             return await work
+        except TxndbError as failure:
+            self._context.identity.withhold(failure)
+            raise
         except asyncio.CancelledError:
             error = self._cancelled
             if error is None or not self._pressed:

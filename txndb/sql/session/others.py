@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from txndb.errors import TxndbError, sql_error
+from txndb.sql.catalog.descriptors import SIGNAL_BACKEND_ID
 from txndb.sql.catalog.survey import SessionState, Survey
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 from txndb.sql.session.advisory.held import Call
@@ -22,6 +23,10 @@ class Watched(Protocol):
     @property
     def process_id(self) -> int:
         """Its number."""
+
+    @property
+    def role_id(self) -> int:
+        """Who logged in."""
 
     def state(self) -> SessionState:
         """What it does."""
@@ -98,7 +103,10 @@ def _signalling(*, terminate: bool) -> Callable[..., Any]:
         info = context.info
 
         async def send() -> bool:
-            if not await info.sessions.signal(process_id, terminate=terminate):
+            if not (
+                await _may_signal(context, process_id)
+                and await info.sessions.signal(process_id, terminate=terminate)
+            ):
                 info.locks.warn(f"PID {process_id} is not a PostgreSQL backend process")
                 return False
             await asyncio.sleep(0)  # it may be this very session
@@ -109,6 +117,21 @@ def _signalling(*, terminate: bool) -> Callable[..., Any]:
         return info.locks.ask(Call("work", work=send))
 
     return signal
+
+
+async def _may_signal(context: CatalogContext, process_id: int) -> bool:
+    """False where nobody can tell whose session it is; 42501 for a stranger's."""
+    may = context.info.authority(context.catalog)
+    if may.superuser:
+        return True
+    survey: Survey = await context.info.sessions.survey()
+    owners = [one.role_id for one in survey.sessions if one.process_id == process_id]
+    for role_id in owners:
+        if may.of(role_id).superuser:
+            may.must_be_superuser("signal a superuser's session")
+        if not (may.acts_for(role_id) or may.acts_for(SIGNAL_BACKEND_ID)):
+            raise sql_error("42501", "must be a member of the session's role, or of pg_signal_backend")
+    return bool(owners)
 
 
 async def _has_ended(sessions: Sessions, process_id: int, within_s: float) -> bool:

@@ -25,7 +25,7 @@ class FunctionParameters:
         """The value as SHOW prints it."""
         context = self._context
         key = name.lower()
-        if key in ("server_version", "session_authorization"):
+        if key in ("server_version", "session_authorization", "is_superuser"):
             return context.parameters[key]
         if key == "transaction_read_only":
             block = self._transactions.current
@@ -62,6 +62,7 @@ class FunctionParameters:
             return self._set_mode(key, TRANSACTION_PARAMETERS[key] if value is None else value)
         if local and self._transactions.current is None:
             once = Settings(settings.defaults)
+            once.permit = settings.permit
             once.set(key, value)
             return once.show(key)
         settings.set_for(key, value, local=local)

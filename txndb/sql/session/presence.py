@@ -10,6 +10,7 @@ from txndb.ids import physical_us
 from txndb.sql.catalog.survey import SessionState
 from txndb.sql.session.block import Block
 from txndb.sql.session.guard import Guard
+from txndb.sql.session.redaction import for_log
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
@@ -35,6 +36,11 @@ class Presence:
         """Its number."""
         return self._context.info.backend_pid
 
+    @property
+    def role_id(self) -> int:
+        """Who logged in."""
+        return self._context.identity.login.id
+
     def _block(self) -> Block | None:
         block = self._transactions.current or self._context.info.running
         return block if block is not None and (block.lease or block is self._transactions.current) else None
@@ -47,11 +53,12 @@ class Presence:
             process_id=info.backend_pid,
             database_id=info.database_id,
             database=info.database,
-            user=info.user,
+            user=self._context.identity.login.name,
+            role_id=self.role_id,
             application=info.application_name,
             client=self.client,
             state="active" if guard.runs or (block is not None and not block.explicit) else state,
-            query=self.query[:QUERY_CHARS],
+            query=for_log(self.query[:QUERY_CHARS]),
             opened_us=self._opened_us,
             query_us=guard.began_us,
             changed_us=max(self._opened_us, guard.began_us, guard.ended_us),

@@ -15,7 +15,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.session.answers import LongAnswer
-from txndb.sql.session.api import Result
+from txndb.sql.session.api import Result, column_infos
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.asof import as_of_timestamp
@@ -177,13 +177,13 @@ class QueryRunner:
             try:
                 catalog, found = await self._planner.planned(source, used)
             except SqlError as error:
+                if error.code == "42501":
+                    plan = await self._planner.described(source, used)
+                    made.describe(plan.param_types, column_infos(plan.output) if itself else None)
+                    return
                 catalog = await used.current_catalog()
                 found = await self._described_as_of(source, error)
-            made.param_types = found.param_types
-            made.param_oids = tuple(t.oid for t in found.param_types)
-            made.tell(columns_of(found) if itself else None)
-            made.source.param_types = found.param_types
-            made.source.kinds = made.param_oids
+            made.describe(found.param_types, columns_of(found) if itself else None)
             if itself and found.plan.as_of is None:
                 self._planner.keep(catalog, source, used, found)  # with its types it is the same plan
 

@@ -211,12 +211,13 @@ _LIST: Final = (
     Parameter("pg_trgm.similarity_threshold", "0.3", _number),
     Parameter("max_prepared_transactions", "0", fixed=True),
     Parameter("password_encryption", "scram-sha-256"),
+    Parameter("role", "none"),
     Parameter("row_security", "on", _bool),
     Parameter("search_path", '"$user", public'),
     Parameter("server_encoding", "UTF8", reported=True, fixed=True),
     Parameter("server_version", "15.0", reported=True, fixed=True),
     Parameter("server_version_num", "150000", fixed=True),
-    Parameter("session_authorization", "", reported=True, fixed=True),
+    Parameter("session_authorization", "", reported=True),
     Parameter("is_superuser", "on", reported=True, fixed=True),
     Parameter("standard_conforming_strings", "on", _bool, True),
     Parameter("statement_timeout", "0", _duration),
@@ -273,6 +274,10 @@ _PLANNER: Final = (
 
 PARAMETERS: Final = {p.name.lower(): p for p in (*_LIST, *_PLANNER)}
 _DURATIONS: Final = frozenset(name for name, p in PARAMETERS.items() if p.read is _duration)
+ROLE: Final = "role"
+AUTHORIZATION: Final = "session_authorization"
+GUARDED: Final = (ROLE, AUTHORIZATION, "session_replication_role")
+"""Not everybody may set these."""
 
 
 class Settings:
@@ -283,6 +288,8 @@ class Settings:
         self.defaults: dict[str, str] = dict(overrides)
         self.replaced: dict[str, str | None] = {}
         """What SET LOCAL replaced, put back at the end of the transaction."""
+        self.permit: Callable[[str, str | None], None] = lambda key, value: None
+        """Raises unless the session may set one that is `GUARDED`."""
 
     def get(self, name: str) -> str:
         """The value; 42704 for a parameter that does not exist."""
@@ -327,6 +334,8 @@ class Settings:
     def set(self, name: str, value: str | None) -> None:
         """Set, or with None reset to the default."""
         key = name.lower()
+        if key in GUARDED:
+            self.permit(key, value)
         if value is None:
             if key not in PARAMETERS and "." not in key:
                 raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
@@ -337,11 +346,22 @@ class Settings:
     def set_for(self, name: str, value: str | None, *, local: bool) -> None:
         """`set`, for the transaction alone (SET LOCAL) or for the session."""
         key = name.lower()
+        before = self.values.get(key)
+        self.set(name, value)
         if local:
-            self.replaced.setdefault(key, self.values.get(key))
+            self.replaced.setdefault(key, before)
         else:
             self.replaced.pop(key, None)
-        self.set(name, value)
+        if key == AUTHORIZATION:
+            self.set_for(ROLE, None if value is None else "none", local=local)
+
+    def put_back(self, key: str, value: str | None, *, local: bool) -> None:
+        """What it was before a function's SET clause."""
+        self.values.pop(key, None)
+        if value is not None:
+            self.values[key] = value
+        if not local:
+            self.replaced.pop(key, None)
 
     def end_local(self) -> None:
         """The transaction is over: what SET LOCAL replaced is back."""
@@ -353,8 +373,9 @@ class Settings:
         self.replaced = {}
 
     def reset_all(self) -> None:
-        """RESET ALL."""
-        self.values.clear()
+        """RESET ALL, which leaves the session who it is."""
+        self.values = {key: value for key, value in self.values.items() if key in (ROLE, AUTHORIZATION)}
+        self.replaced = {key: value for key, value in self.replaced.items() if key in (ROLE, AUTHORIZATION)}
 
     def reported(self) -> dict[str, str]:
         """The parameters that clients are told about, by display name."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from bisect import bisect
 from collections import deque
 from collections.abc import Callable
@@ -11,6 +10,7 @@ from typing import Final
 import msgspec
 
 from txndb.sql.plan.physical import Plan
+from txndb.sql.session.redaction import for_log
 from txndb.txn.tracing import StatementTrace
 
 KINDS_MAX: Final = 500
@@ -18,10 +18,6 @@ TEXT_CHARS: Final = 2000
 TRACES_KEPT: Final = 20
 BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
 """Of the durations that are counted together: from 20 µs to an hour."""
-_CONSTANT: Final = re.compile(
-    r"""(?s)("[^"]*")|--[^\n]*|/\*.*?\*/|\b[eE]'(?:[^'\\]|\\.|'')*'?|(?:'[^']*'?)+"""
-    r"|(\$(?:[^\W\d]\w*)?\$).*?(?:\2|\Z)|(?<![\w$])\d[\w.]*"
-)
 
 
 class Tally(msgspec.Struct):
@@ -34,17 +30,13 @@ class Tally(msgspec.Struct):
     plan: Plan | None = None
 
 
-def for_log(text: str) -> str:
-    """One line without constants, comments and control characters."""
-    line = " ".join(_CONSTANT.sub(lambda found: found[1] or "?", text).split())
-    return "".join(c if c.isprintable() else "?" for c in line)
-
-
 class Statements:
     """One node's."""
 
     def __init__(self, slow_us: int) -> None:
         self.by_text: dict[str, Tally] = {}
+        """Without constants."""
+        self._as_sent: dict[str, Tally] = {}
         self.durations = [0] * (len(BOUNDS_US) + 1)
         self.traces: deque[StatementTrace] = deque(maxlen=TRACES_KEPT)
         self.log: Callable[[str], None] = lambda line: None
@@ -55,7 +47,7 @@ class Statements:
         """One has ended."""
         if len(text) > TEXT_CHARS:
             text, plan = text[:TEXT_CHARS] + "…", None
-        tally = self.by_text.get(text) or self._new(text)
+        tally = self._as_sent.get(text) or self._new(text)
         tally.calls += 1
         tally.total_us += spent_us
         tally.plan = plan
@@ -71,11 +63,14 @@ class Statements:
             self.log(f"slow statement, {spent_us / 1e6:.3f} s: {for_log(text)}")
 
     def _new(self, text: str) -> Tally:
+        if max(len(self._as_sent), len(self.by_text)) >= KINDS_MAX:
+            self._as_sent.clear()
         if len(self.by_text) >= KINDS_MAX:
             self.by_text = dict(
                 sorted(self.by_text.items(), key=lambda one: one[1].total_us)[KINDS_MAX // 2 :]
             )
-        return self.by_text.setdefault(text, Tally())
+        made = self._as_sent[text] = self.by_text.setdefault(for_log(text), Tally())
+        return made
 
     def metrics(self) -> dict[str, float]:
         return {

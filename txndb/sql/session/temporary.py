@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Final, Literal
 
 from txndb.errors import TxndbError
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.exec.ddl.temporary import PREFIX
@@ -41,17 +42,19 @@ class TemporaryTables:
         if catalog is None or schema is None or block.read_only:
             return
         for name, act in list(self.on_commit.items()):
-            if (block.catalog or catalog).relation(self._info.database_id, name, schema.id) is None:
+            found = (block.catalog or catalog).relation(self._info.database_id, name, schema.id)
+            if found is None:
                 continue
             table = f'"{schema.name}"."{name.replace(chr(34), chr(34) * 2)}"'
-            await self._run(
-                f"DROP TABLE {table} CASCADE" if act == "DROP" else f"DELETE FROM ONLY {table}", block
-            )
+            with self._info.identity.acting_as(catalog, found.owner_id):
+                await self._run(
+                    f"DROP TABLE {table} CASCADE" if act == "DROP" else f"DELETE FROM ONLY {table}", block
+                )
 
     async def drop(self) -> None:
         """DISCARD TEMP, and the end of the session. Where the cluster cannot be reached they are left behind."""
         if self._info.temporary:
-            with suppress(TxndbError):
+            with suppress(TxndbError), self._info.identity.acting_as(None, ROOT_ROLE_ID):
                 await self._run(f'DROP SCHEMA IF EXISTS "{self._info.temporary}" CASCADE', None)
             self.on_commit.clear()
 

@@ -200,6 +200,7 @@ class Transactions:
         block = self.current
         if block is None:
             return
+        self.context.identity.withhold(error)  # before SET LOCAL ROLE ends
         if isinstance(error, RetryError):
             block.dead = True
             if block.txn is not None:
@@ -268,6 +269,7 @@ class Transactions:
         try:
             return await work
         except TxndbError as error:
+            self.context.identity.withhold(error)
             try:
                 found = await block.true_error(error)
             finally:

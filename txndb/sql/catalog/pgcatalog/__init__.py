@@ -14,7 +14,7 @@ Reference: PostgreSQL 15 documentation, chapters 37 and 54.
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, partial
 from typing import Final
 
 import msgspec
@@ -26,8 +26,10 @@ from txndb.sql.catalog.pgcatalog import (
     dependencies,
     domains,
     families,
+    inforights,
     infoschema,
     objects,
+    roles,
     views,
 )
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, Function
@@ -49,7 +51,6 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_am": builtin.pg_am,
     "pg_attrdef": objects.pg_attrdef,
     "pg_attribute": objects.pg_attribute,
-    "pg_authid": objects.pg_authid,
     "pg_cast": builtin.pg_cast,
     "pg_class": objects.pg_class,
     "pg_collation": builtin.pg_collation,
@@ -69,10 +70,8 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_opclass": builtin.pg_opclass,
     "pg_operator": builtin.pg_operator,
     "pg_opfamily": builtin.pg_opfamily,
-    "pg_roles": objects.pg_roles,
     "pg_sequence": objects.pg_sequence,
     "pg_sequences": views.pg_sequences,
-    "pg_shadow": objects.pg_user,
     "pg_shdescription": comments.pg_shdescription,
     "pg_stat_all_indexes": views.pg_stat_user_indexes,
     "pg_stat_all_tables": views.pg_stat_user_tables,
@@ -87,7 +86,6 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_range": builtin.pg_range,
     "pg_tablespace": builtin.pg_tablespace,
     "pg_timezone_names": views.pg_timezone_names,
-    "pg_user": objects.pg_user,
     "pg_trigger": pg_trigger,
     "triggers": info_triggers,
     "routines": info_routines,
@@ -97,7 +95,6 @@ _MAKERS: Final[dict[str, Maker]] = {
     "columns": infoschema.info_columns,
     "constraint_column_usage": infoschema.info_constraint_column_usage,
     "constraint_table_usage": infoschema.info_constraint_table_usage,
-    "enabled_roles": infoschema.info_enabled_roles,
     "information_schema_catalog_name": infoschema.info_catalog_name,
     "key_column_usage": infoschema.info_key_column_usage,
     "referential_constraints": infoschema.info_referential_constraints,
@@ -131,6 +128,8 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
     builtins = Builtins(Function(0, f.name, f.arg_oids, f.result_oid, "f", f.strict, "s") for f in functions)
     makers = {
         **_MAKERS,
+        **roles.MAKERS,
+        **inforights.MAKERS,
         "pg_aggregate": lambda view: (*builtins.pg_aggregate(view), *stored_aggregates(builtins, view)),
         "pg_proc": lambda view: (*builtins.pg_proc(view), *stored_procs(view)),
         "pg_type": builtins.pg_type,
@@ -140,6 +139,8 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
     for relation in relations:
         session_maker = _SESSION_MAKERS.get(relation.name)
         maker = session_maker or makers.get(relation.name)
+        if maker is not None and relation.schema == "information_schema":
+            maker = partial(inforights.accessible, maker)
         table = virtual_table(relation, relations, maker, per_session=session_maker is not None)
         tables.append(msgspec.structs.replace(table, of_cluster=relation.name in activity.MAKERS))
     return (

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
 from txndb.sql.catalog.pgcatalog.relations import Maker, Row, View
 from txndb.sql.catalog.survey import AdvisoryLock, SessionState
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
@@ -18,21 +19,30 @@ def _who(one: SessionState) -> dict[str, object]:
     return {"pid": one.process_id, "datid": one.database_id, "datname": one.database}
 
 
+def _may_watch(view: View, one: SessionState) -> bool:
+    may = view.info.authority(view.catalog)
+    return may.acts_for(one.role_id) or may.acts_for(READ_ALL_STATS_ID)
+
+
 def pg_stat_activity(view: View) -> Iterator[Row]:
     """Sessions."""
     blocking = view.info.survey.blocking()
     for one in view.info.survey.sessions:
-        role = view.catalog.role(one.user)
+        known = _who(one) | {
+            "usesysid": one.role_id,
+            "usename": one.user,
+            "application_name": one.application,
+        }
+        if not _may_watch(view, one):
+            yield known | {"query": "<insufficient privilege>"}
+            continue
         wait: tuple[str | None, str | None] = (None, None)
         if one.state != "active":
             wait = ("Client", "ClientRead")
         elif blocking[one.process_id]:
             wait = ("Lock", "tuple" if one.wants is None else "advisory")
         address, port = one.client or (None, -1)
-        yield _who(one) | {
-            "usesysid": role.id if role is not None else None,
-            "usename": one.user,
-            "application_name": one.application,
+        yield known | {
             "client_addr": address,
             "client_port": port,
             "backend_start": _time(one.opened_us),
@@ -94,7 +104,7 @@ def _advisory(one: SessionState, lock: AdvisoryLock, *, granted: bool) -> Row:
 def pg_stat_progress_create_index(view: View) -> Iterator[Row]:
     """Indexes that are built concurrently."""
     for one in view.info.survey.sessions:
-        if one.progress is not None:
+        if one.progress is not None and _may_watch(view, one):
             yield _who(one) | {
                 "relid": one.progress.table_id,
                 "index_relid": one.progress.index_id,
@@ -108,7 +118,7 @@ def pg_stat_progress_create_index(view: View) -> Iterator[Row]:
 def pg_stat_progress_basebackup(view: View) -> Iterator[Row]:
     """Backups that are written, restored or verified."""
     for one in view.info.survey.sessions:
-        if one.copying is not None:
+        if one.copying is not None and _may_watch(view, one):
             yield {
                 "pid": one.process_id,
                 "phase": one.copying.phase,

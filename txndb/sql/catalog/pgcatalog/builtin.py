@@ -16,6 +16,7 @@ import msgspec
 from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, ArgumentDesc, SequenceDesc, TypeDesc
 from txndb.sql.catalog.names import PG_CATALOG_OID
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.pgcatalog.roles import acl_texts
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import (
@@ -286,14 +287,18 @@ class Builtins:
     def _stored_types(self, view: View) -> Iterator[Row]:
         catalog, here = view.catalog, view.info.database_id
         relations = [found for found in catalog.relations(here) if not isinstance(found, SequenceDesc)]
-        rows = [TypeDesc(found.id, here, found.schema_id, found.name, composite=True) for found in relations]
+        rows = [
+            TypeDesc(found.id, here, found.schema_id, found.name, composite=True, owner_id=found.owner_id)
+            for found in relations
+        ]
         for stored in (*catalog.types(here), *rows):
             if stored.base_oid:
                 row = {**self._domain_row(stored, read_types()[stored.base_oid]), "typarray": stored.oid + 1}
                 below = argument_oid(catalog, ArgumentDesc("", stored.base_oid, stored.domain_id))
-                yield {**row, "typbasetype": below, "typtypmod": -1} if stored.domain_id else row
+                row = {**row, "typbasetype": below, "typtypmod": -1} if stored.domain_id else row
             else:
-                yield self._composite_row(stored) if stored.composite else self._enum_row(stored)
+                row = dict(self._composite_row(stored) if stored.composite else self._enum_row(stored))
+            yield {**row, "typacl": acl_texts(view, stored.acl)}
             yield self._enum_row(stored, array=True)
 
     def _composite_row(self, stored: TypeDesc) -> Row:
@@ -315,7 +320,7 @@ class Builtins:
             "oid": stored.oid,
             "typname": stored.name,
             "typnamespace": stored.schema_id,
-            "typowner": ROOT_ROLE_ID,
+            "typowner": stored.owner_id,
             "typlen": below.length,
             "typbyval": below.by_value,
             "typtype": "d",
@@ -342,7 +347,7 @@ class Builtins:
             "oid": stored.oid + array,
             "typname": "_" * array + stored.name,
             "typnamespace": stored.schema_id,
-            "typowner": ROOT_ROLE_ID,
+            "typowner": stored.owner_id,
             "typlen": -1 if array else 4,
             "typbyval": not array,
             "typtype": "b" if array else "e",

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.pgcatalog.dependencies import PG_PROC, PG_TYPE
 from txndb.sql.catalog.pgcatalog.domains import domain_checks
 from txndb.sql.catalog.pgcatalog.objects import PG_CLASS, PG_CONSTRAINT, check_oid
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.pgcatalog.roles import PG_POLICY
 from txndb.sql.catalog.pgcatalog.statistics import PG_STATISTIC_EXT
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.uses import Use
@@ -17,6 +18,7 @@ from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 
 PG_NAMESPACE: Final = 2615
 PG_DATABASE: Final = 1262
+PG_AUTHID: Final = 1260
 _CATALOGUES: Final = {
     "pg_class": PG_CLASS,
     "pg_namespace": PG_NAMESPACE,
@@ -25,6 +27,7 @@ _CATALOGUES: Final = {
     "pg_proc": PG_PROC,
     "pg_statistic_ext": PG_STATISTIC_EXT,
     "pg_trigger": 2620,
+    "pg_policy": PG_POLICY,
 }
 
 Place = tuple[int, int, int]
@@ -45,6 +48,7 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
             for place, check in enumerate(found.checks):
                 yield (PG_CONSTRAINT, check_oid(found, place), 0), check.comment
             yield from (((PG_STATISTIC_EXT, one.id, 0), one.comment) for one in found.statistics)
+            yield from (((PG_POLICY, one.id, 0), one.comment) for one in found.policies)
             for key in found.foreign_keys:
                 yield (PG_CONSTRAINT, key.id, 0), key.comment
     for type_ in catalog.types(database_id):
@@ -70,7 +74,10 @@ def pg_description(view: View) -> Iterator[Row]:
 
 
 def pg_shdescription(view: View) -> Iterator[Row]:
-    """Comments on databases."""
+    """Comments on roles and databases."""
+    for role in view.catalog.roles():
+        if role.comment:
+            yield {"objoid": role.id, "classoid": PG_AUTHID, "description": role.comment}
     for database in view.catalog.databases():
         if database.comment:
             yield {"objoid": database.id, "classoid": PG_DATABASE, "description": database.comment}
@@ -108,7 +115,8 @@ def _of_column(context: CatalogContext, oid: int, number: int) -> str | None:
 
 def _of_shared(context: CatalogContext, oid: int, catalogue: str) -> str | None:
     found = context.catalog.by_id(oid)
-    return found.comment or None if isinstance(found, DatabaseDesc) and catalogue == "pg_database" else None
+    kind = {"pg_database": DatabaseDesc, "pg_authid": RoleDesc}.get(catalogue)
+    return found.comment or None if found is not None and type(found) is kind else None
 
 
 def comment_functions() -> Iterator[CatalogFunction]:

@@ -26,6 +26,7 @@ from txndb.sql.catalog.pgcatalog.objects import (
     parts_of_tables,
 )
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.pgcatalog.roles import PG_POLICY
 from txndb.sql.catalog.pgcatalog.statistics import PG_STATISTIC_EXT
 from txndb.sql.catalog.pgcatalog.viewtext import namespace_of
 from txndb.sql.parse import ast, parse_one
@@ -126,6 +127,8 @@ def _needs_of_tables(view: View) -> Iterator[tuple[Address, list[Descriptor]]]:
     for table in view.catalog.tables(view.info.database_id):
         yield _address(table), _types_of(view, table.columns)
         yield _address(table), _named_in(view, *(part.expression for part in table.partition_key))
+        for policy in table.policies:
+            yield (PG_POLICY, policy.id), [table, *_named_in(view, policy.using, policy.check)]
         for one in table.statistics:
             yield (PG_STATISTIC_EXT, one.id), [table, *_named_in(view, one.expression)]
         for column in table.columns:

@@ -10,12 +10,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
-from txndb.sql.catalog.descriptors import IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import CatalogNames, quote_identifier, stored_type_name, type_is_visible
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, type_names
@@ -38,6 +39,7 @@ from txndb.sql.catalog.pgcatalog.privileges import privilege_functions
 from txndb.sql.catalog.pgcatalog.statistics import statistics_functions
 from txndb.sql.catalog.pgcatalog.triggers import trigger_definition
 from txndb.sql.catalog.pgcatalog.viewtext import definition
+from txndb.sql.catalog.rights.acls import item_text
 from txndb.sql.catalog.uses import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn, VirtualTable
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
@@ -269,10 +271,9 @@ _DEFAULT_RIGHTS: Final = {
 def _default_rights(context: CatalogContext, kind: str, owner: int) -> list[str]:
     if kind not in _DEFAULT_RIGHTS:
         raise sql_error("22023", f"unrecognized object type abbreviation: {kind}")
-    name = _role_name(context, owner)
     return [
-        f"{who}={rights}/{name}"
-        for who, rights in zip(("", name), _DEFAULT_RIGHTS[kind], strict=True)
+        item_text(AclItem(who, owner, rights), partial(_role_name, context))
+        for who, rights in zip((0, owner), _DEFAULT_RIGHTS[kind], strict=True)
         if rights
     ]
 
@@ -284,7 +285,7 @@ def _current_schema(context: CatalogContext) -> str | None:
     return next(
         (
             s
-            for s in context.info.search_path
+            for s in context.info.schemas_to_search(context.catalog, None)
             if s != context.info.temporary and context.catalog.schema(s, context.info.database_id) is not None
         ),
         None,
@@ -308,7 +309,7 @@ def _other_temporary(context: CatalogContext, oid: int) -> bool:
 def _current_schemas(context: CatalogContext, implicit: bool) -> list[str]:
     stored = [
         s
-        for s in context.info.search_path
+        for s in context.info.schemas_to_search(context.catalog, None)
         if (implicit or s != context.info.temporary)
         and (context.catalog.schema(s, context.info.database_id) is not None or s in SCHEMA_OIDS)
     ]
@@ -537,9 +538,7 @@ def _sets() -> Rows:
     c = VirtualColumn
     options = (c("option_name", _TEXT), c("option_value", _TEXT))
     words = (c("word", _TEXT), c("catcode", 18), c("barelabel", _BOOL), c("catdesc", _TEXT))
-    acl = (c("grantor", _OID), c("grantee", _OID), c("privilege_type", _TEXT), c("is_grantable", _BOOL))
     yield CatalogFunction("pg_options_to_table", (1009,), 2249, _options, columns=options)
-    yield CatalogFunction("aclexplode", (1034,), 2249, _constant([]), columns=acl)
     yield CatalogFunction("pg_get_keywords", (), 2249, _keywords, columns=words)
     pair = (c("x", 21), c("n", _INT4))
     yield CatalogFunction("_pg_expandarray", (22,), 2249, _expanded, columns=pair)

@@ -439,9 +439,3 @@ def info_sequences(view: View) -> Iterator[Row]:
 def info_catalog_name(view: View) -> Iterator[Row]:
     """The database."""
     yield {"catalog_name": view.info.database}
-
-
-def info_enabled_roles(view: View) -> Iterator[Row]:
-    """Roles."""
-    for role in view.catalog.roles():
-        yield {"role_name": role.name}

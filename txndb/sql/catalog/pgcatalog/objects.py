@@ -36,6 +36,9 @@ from txndb.sql.catalog.pgcatalog.builtin import (
     read_types,
 )
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.pgcatalog.roles import acl_texts
+from txndb.sql.catalog.rights.acls import acl_of
+from txndb.sql.catalog.rights.authority import as_in
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.parse.tokens import tokenize
@@ -123,6 +126,10 @@ def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, A
     }
 
 
+def _owned(view: View, found: Relation) -> dict[str, Any]:
+    return {"relowner": found.owner_id, "relacl": acl_texts(view, found.acl)}
+
+
 def is_temporary(view: View, table: Relation) -> bool:
     """Whether it is a session's."""
     schema = view.catalog.by_id(table.schema_id)
@@ -143,6 +150,9 @@ def pg_class(view: View) -> Iterator[Row]:
             **_stored_class(
                 table.id, table.name, table.schema_id, "m" if table.query else "p" if table.strategy else "r"
             ),
+            **_owned(view, table),
+            "relrowsecurity": table.row_security,
+            "relforcerowsecurity": table.forces_row_security,
             "relhassubclass": bool(table.child_ids),
             "relispartition": table.bound is not None,
             "relpartbound": table.bound and f"{BOUND_OF}{table.id}",
@@ -161,18 +171,25 @@ def pg_class(view: View) -> Iterator[Row]:
                 **_stored_class(index.id, index.name, table.schema_id, "I" if table.strategy else "i"),
                 "relhassubclass": bool(table.strategy and table.child_ids),
                 "relispartition": bool(index.parent_id),
+                "relowner": table.owner_id,
                 "relam": INDEX_METHODS[index.method],
                 "relnatts": len(index.columns),
             }
+    yield from _other_classes(view)
+
+
+def _other_classes(view: View) -> Iterator[Row]:
     for sequence in view.catalog.sequences(view.info.database_id):
         yield {
             **_stored_class(sequence.id, sequence.name, sequence.schema_id, "S"),
+            **_owned(view, sequence),
             "relnatts": 3,
             "relpersistence": "t" if is_temporary(view, sequence) else "p",
         }
     for found in view.catalog.views(view.info.database_id):
         yield {
             **_stored_class(found.id, found.name, found.schema_id, "v"),
+            **_owned(view, found),
             "relfilenode": 0,
             "relpersistence": "t" if is_temporary(view, found) else "p",
             "relnatts": len(found.columns),
@@ -185,6 +202,7 @@ def pg_class(view: View) -> Iterator[Row]:
             yield {
                 **_stored_class(type_.id, type_.name, type_.schema_id, "c"),
                 "relnatts": type_.next_position,
+                "relowner": type_.owner_id,
             }
 
 
@@ -252,6 +270,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
                     "attnotnull": column.not_null,
                     "atthasdef": has_default,
                     "attislocal": column.local,
+                    "attacl": acl_texts(view, column.acl or None),
                     "attinhcount": len(column_givers(view.catalog, table, column.name)),
                     "attidentity": column.identity,
                     "attgenerated": "" if column.generated is None else "s",
@@ -271,7 +290,11 @@ def pg_attribute(view: View) -> Iterator[Row]:
             row = _attribute(
                 facts[column.type_oid], shown.id, column.name, column.position + 1, *_declared(view, column)
             )
-            yield {**row, "atthasdef": default_text(view, column) is not None}
+            yield {
+                **row,
+                "atthasdef": default_text(view, column) is not None,
+                "attacl": acl_texts(view, column.acl or None),
+            }
     for sequence in view.catalog.sequences(view.info.database_id):
         for number, (name, type_oid) in enumerate(
             (("last_value", 20), ("log_cnt", 20), ("is_called", 16)), 1
@@ -644,7 +667,12 @@ def pg_sequence(view: View) -> Iterator[Row]:
 def schemas(view: View) -> list[tuple[int, str, int]]:
     """(oid, name, owner) of all schemas."""
     found = [(oid, name, ROOT_ROLE_ID) for name, oid in SCHEMA_OIDS.items()]
-    return found + [(s.id, s.name, s.owner_id) for s in view.catalog.schemas(view.info.database_id)]
+    return found + [(s.id, s.name, s.owner_id) for s in _stored_schemas(view)]
+
+
+def _stored_schemas(view: View) -> list[SchemaDesc]:
+    here = view.info.database_id
+    return [as_in(view.catalog, here, schema) for schema in view.catalog.schemas(here)]
 
 
 def schema_name(view: View, oid: int) -> str:
@@ -657,10 +685,9 @@ def schema_name(view: View, oid: int) -> str:
 
 def pg_namespace(view: View) -> Iterator[Row]:
     """Schemas."""
+    lists = {s.id: acl_of(s) if s.id == PUBLIC_SCHEMA_ID else s.acl for s in _stored_schemas(view)}
     for oid, name, owner in schemas(view):
-        # Without these a dump would take away everybody's use of public.
-        rights = ["root=UC/root", "=U/root"] if oid == PUBLIC_SCHEMA_ID else None
-        yield {"oid": oid, "nspname": name, "nspowner": owner, "nspacl": rights}
+        yield {"oid": oid, "nspname": name, "nspowner": owner, "nspacl": acl_texts(view, lists.get(oid))}
 
 
 def pg_database(view: View) -> Iterator[Row]:
@@ -670,6 +697,7 @@ def pg_database(view: View) -> Iterator[Row]:
             "oid": database.id,
             "datname": database.name,
             "datdba": database.owner_id,
+            "datacl": acl_texts(view, database.acl),
             "encoding": UTF8,
             "datlocprovider": "c",
             "datallowconn": True,
@@ -677,47 +705,6 @@ def pg_database(view: View) -> Iterator[Row]:
             "dattablespace": 1663,
             "datcollate": "C",
             "datctype": LOCALE,
-        }
-
-
-def _role(role_id: int, name: str, superuser: bool) -> dict[str, Any]:
-    return {
-        "oid": role_id,
-        "rolname": name,
-        "rolsuper": superuser,
-        "rolinherit": True,
-        "rolcreaterole": superuser,
-        "rolcreatedb": superuser,
-        "rolcanlogin": True,
-        "rolreplication": superuser,
-        "rolconnlimit": -1,
-        "rolbypassrls": superuser,
-    }
-
-
-def pg_authid(view: View) -> Iterator[Row]:
-    """Roles."""
-    for role in view.catalog.roles():
-        yield _role(role.id, role.name, role.superuser)
-
-
-def pg_roles(view: View) -> Iterator[Row]:
-    """Roles, as everyone may see them."""
-    for role in view.catalog.roles():
-        yield {**_role(role.id, role.name, role.superuser), "rolpassword": "********"}
-
-
-def pg_user(view: View) -> Iterator[Row]:
-    """Roles that can log in."""
-    for role in view.catalog.roles():
-        yield {
-            "usename": role.name,
-            "usesysid": role.id,
-            "usecreatedb": role.superuser,
-            "usesuper": role.superuser,
-            "userepl": role.superuser,
-            "usebypassrls": role.superuser,
-            "passwd": "********",
         }
 
 

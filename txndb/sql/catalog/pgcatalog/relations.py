@@ -6,7 +6,8 @@ NOT NULL its type's nothing (0, false, '').
 
 Invariants
 1. A mapping names only columns that the relation has (checked when the row is made).
-2. Rows that depend on nothing but the catalogue are made once per catalogue version and database.
+2. Rows that depend on nothing but the catalogue are made once per catalogue version and database; outside
+   pg_catalog, once for each role.
 """
 
 from __future__ import annotations
@@ -114,7 +115,7 @@ def virtual_table(
     def rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
         if per_session:
             return [pack(row) for row in make(View(catalog, info, relations))]
-        key = ("pgcatalog", relation.oid, info.database_id)
+        key = ("pgcatalog", relation.oid, info.database_id, relation.schema != "pg_catalog" and info.role_id)
         kept: Any = catalog.derived.get(key)
         if kept is None:
             noted: set[Use] = set()

@@ -9,11 +9,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ArgumentDesc, Callee, FunctionDesc
+from txndb.sql.catalog.descriptors import ArgumentDesc, Callee, FunctionDesc
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.pgcatalog.builtin import LANGUAGES, Builtins
 from txndb.sql.catalog.pgcatalog.objects import schema_name
 from txndb.sql.catalog.pgcatalog.relations import Row, View
+from txndb.sql.catalog.pgcatalog.roles import acl_texts
 from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 from txndb.sql.parse import parse
@@ -34,7 +35,8 @@ def stored_procs(view: View) -> Iterator[Row]:
             "oid": f.id,
             "proname": f.name,
             "pronamespace": f.schema_id,
-            "proowner": ROOT_ROLE_ID,
+            "proowner": f.owner_id,
+            "proacl": acl_texts(view, f.acl),
             "prolang": LANGUAGES[f.language],
             "procost": f.cost,
             "prorows": f.rows * f.returns_set,

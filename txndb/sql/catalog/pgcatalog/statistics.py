@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, StatisticsDesc
+from txndb.sql.catalog.descriptors import StatisticsDesc
 from txndb.sql.catalog.families import shown_columns
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import quote_identifier
@@ -34,7 +34,7 @@ def pg_statistic_ext(view: View) -> Iterator[Row]:
                 "stxrelid": table.id,
                 "stxname": one.name,
                 "stxnamespace": table.schema_id,
-                "stxowner": ROOT_ROLE_ID,
+                "stxowner": table.owner_id,
                 "stxstattarget": one.target,
                 "stxkeys": keys,
                 "stxkind": kinds + ["e"] * (len(keys) < len(exprs)),

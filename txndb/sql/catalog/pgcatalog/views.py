@@ -15,6 +15,7 @@ from txndb.sql.catalog.pgcatalog.objects import (
 )
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.catalog.pgcatalog.viewtext import definition
+from txndb.sql.catalog.rights.authority import role_name
 
 FIRST_EXTENSION: Final = 16_400
 """pg_dump takes those below 16,384 for part of every database."""
@@ -22,14 +23,9 @@ _MEMORY: Final = re.compile(r"(\d+)(kB|MB|GB)\Z")
 _KILOBYTES: Final = {"kB": 1, "MB": 1 << 10, "GB": 1 << 20}
 
 
-def _owner(view: View) -> str:
-    role = view.catalog.by_id(ROOT_ROLE_ID)
-    return role.name if role is not None else "root"
-
-
 def pg_tables(view: View) -> Iterator[Row]:
     """Tables."""
-    owner = _owner(view)
+    owner = role_name(view.catalog, ROOT_ROLE_ID)
     for relation in view.relations:
         if relation.kind == "r":
             yield {"schemaname": relation.schema, "tablename": relation.name, "tableowner": owner}
@@ -39,17 +35,17 @@ def pg_tables(view: View) -> Iterator[Row]:
         yield {
             "schemaname": schema_name(view, table.schema_id),
             "tablename": table.name,
-            "tableowner": owner,
+            "tableowner": role_name(view.catalog, table.owner_id),
             "hasindexes": table.has_primary_key or bool(table.indexes),
             "hasrules": False,
             "hastriggers": bool(table.triggers or table.foreign_keys or table.referenced_by),
-            "rowsecurity": False,
+            "rowsecurity": table.row_security,
         }
 
 
 def pg_views(view: View) -> Iterator[Row]:
     """Views."""
-    owner = _owner(view)
+    owner = role_name(view.catalog, ROOT_ROLE_ID)
     for relation in view.relations:
         if relation.kind == "v":
             yield {"schemaname": relation.schema, "viewname": relation.name, "viewowner": owner}
@@ -57,7 +53,7 @@ def pg_views(view: View) -> Iterator[Row]:
         yield {
             "schemaname": schema_name(view, found.schema_id),
             "viewname": found.name,
-            "viewowner": owner,
+            "viewowner": role_name(view.catalog, found.owner_id),
             "definition": definition(view.catalog, found, PUBLIC),
         }
 
@@ -69,7 +65,7 @@ def pg_matviews(view: View) -> Iterator[Row]:
             yield {
                 "schemaname": schema_name(view, table.schema_id),
                 "matviewname": table.name,
-                "matviewowner": _owner(view),
+                "matviewowner": role_name(view.catalog, table.owner_id),
                 "hasindexes": bool(table.indexes),
                 "ispopulated": table.populated,
                 "definition": definition(view.catalog, table, PUBLIC),
@@ -95,7 +91,7 @@ def pg_sequences(view: View) -> Iterator[Row]:
         yield {
             "schemaname": schema_name(view, sequence.schema_id),
             "sequencename": sequence.name,
-            "sequenceowner": _owner(view),
+            "sequenceowner": role_name(view.catalog, sequence.owner_id),
             "data_type": sequence.type_oid,
             "start_value": sequence.start,
             "min_value": sequence.lowest,

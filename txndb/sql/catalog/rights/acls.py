@@ -100,6 +100,22 @@ def acl_of(found: Owned) -> Acl:
     return (*first, AclItem(PUBLIC, found.owner_id, USAGE)) if found.id == PUBLIC_SCHEMA_ID else first
 
 
+def new_acl(database: DatabaseDesc, made: Owned) -> Acl | None:
+    """By ALTER DEFAULT PRIVILEGES."""
+    first = first_acl(kind_of(made), made.owner_id)
+    own = {
+        d.schema_id: d.acl
+        for d in database.default_acls
+        if (d.role_id, d.kind) == (made.owner_id, kind_of(made))
+    }
+    acl = by_grantee(merged((*own.get(0, first), *own.get(getattr(made, "schema_id", 0), ()))))
+    return None if acl == first else acl
+
+
+def by_grantee(acl: Acl) -> Acl:
+    return tuple(sorted(acl, key=lambda item: item.grantee_id))
+
+
 def merged(items: Iterable[AclItem]) -> Acl:
     """A list that gives what these do (invariant 1)."""
     found: dict[tuple[int, int], AclItem] = {}

@@ -26,7 +26,7 @@ from txndb.sql.catalog.descriptors import (
     TableDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.rights.acls import ALL, Owned, acl_of, kind_of, noun
+from txndb.sql.catalog.rights.acls import ALL, SELECT, Owned, acl_of, kind_of, noun
 from txndb.sql.catalog.snapshot import Catalog
 
 T = TypeVar("T", bound=Owned)
@@ -41,7 +41,7 @@ def denied(found: Owned) -> SqlError:
 
 
 def role_name(catalog: Catalog, role_id: int) -> str:
-    found = catalog.by_id(role_id)
+    found = catalog.for_powers(role_id)
     return found.name if isinstance(found, RoleDesc) else f"unknown (OID={role_id})"
 
 
@@ -155,6 +155,18 @@ class Authority:
             return True
         allowed = {column.position for column in found.columns if right in self.given(column.acl)}
         return bool(allowed) and allowed.issuperset(positions)
+
+    def may_see(self, table: TableDesc, positions: Collection[int]) -> bool:
+        """Whether a message may show these columns of any of its rows."""
+        if self.superuser:
+            return True
+        tables = [table]
+        for one in tables:  # which grows
+            tables += [up for up in map(self.catalog.by_id, one.parent_ids) if isinstance(up, TableDesc)]
+        readable = self.has_columns(table, SELECT, positions) or (
+            table.bound is not None and any(self.has(one, SELECT) for one in tables)
+        )
+        return readable and not any(map(self.is_under_policies, tables))
 
     def is_under_policies(self, table: TableDesc) -> bool:
         """Whether row-level security restricts it there."""

@@ -117,5 +117,6 @@ def _computation(
 
 
 def _callee(c: DdlContext, name: ast.TypeName, args: Sequence[Bound]) -> tuple[Callee, Call]:
+    c.statement().schemas_of(name.parts, name.pos)  # 42501: the call below is in nobody's statement
     call = plain_call(ExprBinder(c.statement(), Scope(), no_rows).applied(name.parts, args))
     return Callee(called_id(call), "" if called_id(call) else name.name), call

@@ -62,6 +62,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
 
 
 async def _perform(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> None:
+    c.authority.must_own(table)  # a child may be another role's
     handler = _ACTIONS.get(type(action))
     if handler is None:
         raise FeatureNotSupportedError(
@@ -174,6 +175,8 @@ async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColu
 
 async def _row_security(c: DdlContext, table: TableDesc, action: RowSecurity) -> TableDesc:
     c.needs("row-level security", action.pos)
+    if table.query:
+        raise sql_error("42809", f'"{table.name}" is not a table')
     if action.force:
         return msgspec.structs.replace(table, forces_row_security=action.on)
     return msgspec.structs.replace(table, row_security=action.on)

@@ -28,7 +28,7 @@ async def create_composite(c: DdlContext, node: CreateComposite) -> str:
     name, here, schema_id = node.name.name, c.info.database_id, await schema_for(c, node.name, "PERMANENT")
     if c.catalog.type(here, name, schema_id) is not None or c.catalog.name_taken(here, schema_id, name):
         raise sql_error("42710", f'type "{name}" already exists')
-    made = TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, composite=True)
+    made = c.owned(TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, composite=True))
     for attribute in node.attributes:
         made = _with_attribute(c, made, attribute)
     c.apply([made])
@@ -62,6 +62,7 @@ async def alter_composite(c: DdlContext, node: AlterComposite) -> str:
     if found is None or not found.composite:
         c.statement().find_relation(replace(node.name, pos=0))
         raise sql_error("42809", f'"{node.name.name}" is not a composite type')
+    c.authority.must_own(found)
     for action in node.actions:
         found = (
             _with_attribute(c, found, action.column)

@@ -6,13 +6,15 @@ its transaction uses at once; others see it after COMMIT, when the leases on the
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, TypeVar
 
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.descriptors import Descriptor, IndexDesc, TableDesc
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, Descriptor, IndexDesc, TableDesc
+from txndb.sql.catalog.rights.acls import Owned, new_acl
 from txndb.sql.catalog.rights.authority import Authority
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import garbage_key, write_changes
@@ -21,6 +23,8 @@ from txndb.sql.exec.context import ExecContext
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import KV, Txn
+
+T = TypeVar("T", bound=Owned)
 
 
 class DdlContext:
@@ -51,6 +55,37 @@ class DdlContext:
     def authority(self) -> Authority:
         """What the current user may, by the catalogue as it is by now."""
         return self.info.authority(self.catalog)
+
+    @property
+    def database(self) -> DatabaseDesc:
+        found = self.catalog.by_id(self.info.database_id)
+        if not isinstance(found, DatabaseDesc):
+            raise sql_error("3D000", f'database "{self.info.database}" does not exist')
+        return found
+
+    def owned(self, made: T, owner_id: int = 0) -> T:
+        """A new object as the current user's, or that role's, with the rights that such a one begins with."""
+        made = msgspec.structs.replace(made, owner_id=owner_id or self.info.role_id)
+        if self.catalog.for_powers(made.owner_id) is None:  # noted: the role is not dropped meanwhile (D9)
+            raise sql_error("42704", f'role "{self.info.user}" does not exist')
+        return msgspec.structs.replace(made, acl=new_acl(self.database, made))
+
+    @contextmanager
+    def maintaining(self, table: TableDesc) -> Iterator[None]:
+        """Functions run as the table's owner; names mean what they mean to the current user."""
+        shared, self.info = self.info, msgspec.structs.replace(self.info)
+        try:
+            with self.env.routines.nesting.maintaining(self.catalog, table.owner_id):
+                yield
+        finally:
+            self.info = shared
+
+    def inspecting(self, catalog: Catalog | None = None) -> Statement:
+        """For finding out what a kept text means, whoever asks."""
+        info = msgspec.structs.replace(self.info, role_id=ROOT_ROLE_ID)
+        made = Statement(catalog or self.catalog, info, self.virtual, [], self.env)
+        made.demands.with_policies = False
+        return made
 
     def needs(self, what: str, position: int = 0, version: int = 3) -> None:
         """0A000 while some members run a program that does not know such objects: it would not see them, or not keep

@@ -19,6 +19,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     rowid_name,
 )
+from txndb.sql.catalog.rights.acls import SELECT
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.ddl.context import DdlContext
@@ -28,6 +29,7 @@ from txndb.sql.exec.ddl.family.links import join_parents, named_parents
 from txndb.sql.exec.ddl.family.merging import merged_columns
 from txndb.sql.exec.ddl.find import find_table, must_be_here, schema_id_of
 from txndb.sql.exec.ddl.foreignkeys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
+from txndb.sql.exec.ddl.roles import find_role
 from txndb.sql.exec.ddl.sequences import with_options
 from txndb.sql.exec.ddl.stored import bind_generated, check_binder, kept
 from txndb.sql.exec.ddl.temporary import schema_for
@@ -326,15 +328,17 @@ def add_sequence(
         if c.catalog.name_taken(c.info.database_id, schema_id, name):
             raise sql_error("42P07", f'relation "{name}" already exists')
     limits = {21: 2**15 - 1, 23: 2**31 - 1}
-    sequence = SequenceDesc(
-        sequence_id,
-        c.info.database_id,
-        schema_id,
-        name,
-        column.type_oid,
-        max_value=limits.get(column.type_oid, 2**63 - 1),
-        owner_table_id=table_id,
-        owner_position=column.position,
+    sequence = c.owned(
+        SequenceDesc(
+            sequence_id,
+            c.info.database_id,
+            schema_id,
+            name,
+            column.type_oid,
+            max_value=limits.get(column.type_oid, 2**63 - 1),
+            owner_table_id=table_id,
+            owner_position=column.position,
+        )
     )
     if options is not None:
         sequence = with_options(c, sequence, options, new=True)
@@ -376,6 +380,8 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
     columns: tuple[ColumnDesc, ...] | None = None
     found = c.catalog.relation(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
     virtual = c.virtual.find(name.schema or "pg_catalog", name.name)
+    if found is not None:
+        c.authority.must_have(found, SELECT)
     if isinstance(found, ViewDesc):
         columns = found.columns
     elif found is None and virtual is not None:
@@ -573,17 +579,19 @@ def _finish(table: _Table, fallback_id: int) -> TableDesc:
             ColumnDesc(position, rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
         )
         primary = IndexDesc(fallback_id, f"{table.name}_rowid", (position,), (False,), True)
-    return TableDesc(
-        table.id,
-        table.c.info.database_id,
-        table.schema_id,
-        table.name,
-        tuple(columns),
-        len(columns),
-        primary,
-        table.primary is not None,
-        tuple(table.indexes),
-        tuple(table.checks),
+    return table.c.owned(
+        TableDesc(
+            table.id,
+            table.c.info.database_id,
+            table.schema_id,
+            table.name,
+            tuple(columns),
+            len(columns),
+            primary,
+            table.primary is not None,
+            tuple(table.indexes),
+            tuple(table.checks),
+        )
     )
 
 
@@ -617,6 +625,7 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
             c.note(f'database "{node.name}" already exists, skipping', "42P04")
             return "CREATE DATABASE"
         raise sql_error("42P04", f'database "{node.name}" already exists')
-    role = c.catalog.role(c.info.user)
-    c.apply([DatabaseDesc(await allocate_ids(c.kv, 1), node.name, role.id if role is not None else 10)])
+    role = find_role(c, next((one.value or "" for one in node.options if one.name == "owner"), ""))
+    c.authority.must_be_member(role)
+    c.apply([DatabaseDesc(await allocate_ids(c.kv, 1), node.name, role.id)])
     return "CREATE DATABASE"

@@ -7,7 +7,8 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.catalog.descriptors import ColumnDesc
+from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc
+from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import CatalogNames, quote_identifier, split_name
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
@@ -23,14 +24,15 @@ def sequences_of(column: ColumnDesc) -> set[str]:
     return {split_name(name.replace("''", "'"))[-1] for _, name in _SEQUENCE.findall(column.default or "")}
 
 
-def with_renamed(column: ColumnDesc, old: str, new: str) -> ColumnDesc:
+def with_renamed(column: ColumnDesc, names: Namespace, old: SequenceDesc, new: str) -> ColumnDesc:
     """The column, with a sequence of its default under another name."""
-    if column.default is None or old not in sequences_of(column):
+    if column.default is None or old.name not in sequences_of(column):
         return column
 
     def name(found: re.Match[str]) -> str:
         parts = split_name(found[2].replace("''", "'"))
-        if parts[-1] != old:
+        is_own = parts == [old.name] and column.sequence_id == old.id
+        if not is_own and old not in names.find("regclass", parts)[1]:
             return found[0]
         return found[1] + quote_literal(".".join(map(quote_identifier, (*parts[:-1], new))))
 

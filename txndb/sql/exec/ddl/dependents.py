@@ -115,6 +115,7 @@ def _holder(c: DdlContext, old: Catalog, kept: KeptText) -> Iterator[tuple[str, 
             "columns": "column {} of",
             "checks": "constraint {} on",
             "triggers": "trigger {} on",
+            "policies": "policy {} on",
             "statistics": "statistics object {} on",
         }[kept.parts]
         yield f"{kind.format(part.name)} {title}", partial(_drop_part, c, owner, kept.parts, part.name)
@@ -128,7 +129,7 @@ async def _drop_default(c: DdlContext, kept: KeptText) -> None:
 async def _drop_named(c: DdlContext, owner: TableDesc, kind: Any, name: str) -> None:
     if c.catalog.name_taken(owner.database_id, owner.schema_id, name):
         schema = c.catalog.descriptors[owner.schema_id]
-        await drop(c, ast.Drop(kind, (ast.Name((schema.name, name)),), cascade=True))
+        await drop(c, ast.Drop(kind, (ast.Name((schema.name, name)),), cascade=True), follows=True)
 
 
 async def _drop_whole(c: DdlContext, owner: _Named) -> None:

@@ -44,7 +44,9 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
     oid, typmod, serial = storable_type(c, node.type)
     if serial:
         raise sql_error("42704", f'type "{node.type.name}" does not exist', position=node.type.pos)
-    domain = TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, base_oid=oid, typmod=typmod)
+    domain = c.owned(
+        TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, base_oid=oid, typmod=typmod)
+    )
     if (below := find_domain(c.statement(), node.type.parts)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
     for constraint in node.constraints:

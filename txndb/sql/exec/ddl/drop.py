@@ -11,12 +11,14 @@ from txndb.sql.catalog.descriptors import (
     Descriptor,
     ForeignKeyDesc,
     FunctionDesc,
+    SchemaDesc,
     SequenceDesc,
     TableDesc,
     TypeDesc,
     ViewDesc,
 )
 from txndb.sql.catalog.families import family_of
+from txndb.sql.catalog.rights.acls import TRUNCATE, Owned
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.exec.ddl.context import DdlContext
@@ -26,6 +28,7 @@ from txndb.sql.exec.ddl.family.links import referring_above, without_child
 from txndb.sql.exec.ddl.find import find_table, maybe_table, schema_id_of
 from txndb.sql.exec.ddl.foreignkeys import drop_referring, referring, without
 from txndb.sql.exec.ddl.indexes import without_unused
+from txndb.sql.exec.ddl.needed import must_own
 from txndb.sql.exec.ddl.schemas import find_object, find_schema, objects_in
 from txndb.sql.exec.ddl.types import drop_type
 from txndb.sql.parse import ast
@@ -69,12 +72,15 @@ def _discard_all(c: DdlContext, table: TableDesc) -> None:
         c.discard(table, index)
 
 
-async def drop(c: DdlContext, node: ast.Drop) -> str:
-    """DROP TABLE, INDEX, DATABASE, SEQUENCE."""
+async def drop(c: DdlContext, node: ast.Drop, *, follows: bool = False) -> str:
+    """DROP TABLE, INDEX, DATABASE, SEQUENCE. What `follows` something else by CASCADE goes, whoever owns it."""
     if node.kind == "EXTENSION":
+        must_own(c, node.kind, node.names[0])
         return drop_extensions(c, node)
     before = c.catalog
     for name in node.names:
+        if not follows:  # one by one: a name may mean another object once the one before it is gone
+            must_own(c, node.kind, name, or_its_schema=True)
         match node.kind:
             case "TABLE":
                 _drop_table(c, name, node.if_exists)
@@ -99,6 +105,24 @@ async def drop(c: DdlContext, node: ast.Drop) -> str:
         _drop_keys_to(c, before, what, cascade=node.cascade)
         drop_defaults(c, before, what, node.cascade)
     return f"DROP {node.kind}"
+
+
+def drop_together(c: DdlContext, objects: list[Owned], *, cascade: bool) -> None:
+    """Objects of any kinds, which may depend on each other."""
+    before, what = c.catalog, "the objects of the role"
+    for listed in sorted(objects, key=lambda one: isinstance(one, SchemaDesc)):
+        found = c.catalog.by_id(listed.id)
+        if isinstance(found, TableDesc):
+            _drop_found(c, found)
+        elif isinstance(found, SchemaDesc):
+            _drop_schema(c, ast.Name((found.name,)), ast.Drop("SCHEMA", (), cascade=cascade))
+        elif found is not None:
+            if isinstance(found, SequenceDesc):
+                c.txn.delete(sequence_key(found.id))
+            c.apply([], [found.id])
+    _leave_families(c, before, what, cascade=cascade)
+    _drop_keys_to(c, before, what, cascade=cascade)
+    drop_defaults(c, before, what, cascade)
 
 
 def _drop_table(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
@@ -178,9 +202,7 @@ def _drop_schema(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
             _drop_found(c, found)
         elif c.catalog.by_id(found.id) is not None:
             c.apply([], [found.id])
-    for stored in made:
-        drop_type(c, ast.Name((schema.name, stored.name)), node)
-    c.apply([], [schema.id])
+    c.apply([], [*(stored.id for stored in made), schema.id])
 
 
 def _drop_found(c: DdlContext, table: TableDesc) -> None:
@@ -312,6 +334,7 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
         if maybe_table(c.catalog, c.info, name) is None:
             _missing_schema(c, name, if_exists=True)
         table = find_table(c.catalog, c.info, name)
+        c.authority.must_have(table, TRUNCATE)
         if name.only and table.strategy:
             raise sql_error("42809", "cannot truncate only a partitioned table")
         tables += [table] if name.only else family_of(c.catalog, table)
@@ -350,6 +373,7 @@ def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) ->
                     detail=f'Table "{child.name}" references "{table.name}".',
                     hint=f'Truncate table "{child.name}" at the same time, or use TRUNCATE ... CASCADE.',
                 )
+            c.authority.must_have(child, TRUNCATE)
             c.note(f'truncate cascades to table "{child.name}"')
             found[child.id] = child
             queue.append(child)
@@ -362,6 +386,7 @@ async def _restart_identity(c: DdlContext, table: TableDesc) -> TableDesc:
     for column in table.columns:
         sequence = c.catalog.by_id(column.sequence_id) if column.sequence_id else None
         if isinstance(sequence, SequenceDesc):
+            c.authority.must_own(sequence)
             fresh = await allocate_ids(c.kv, 1)
             c.txn.delete(sequence_key(sequence.id))
             c.apply([msgspec.structs.replace(sequence, id=fresh)], [sequence.id])

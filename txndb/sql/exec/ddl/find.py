@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.parse import ast
 
@@ -21,14 +21,23 @@ def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
     """The schema of the search path where the name is taken; the first one if it is not, 0 if there is none."""
     must_be_here(info, name)
     first = 0
-    given = info.temporary if name.schema == "pg_temp" else name.schema
-    for schema in (given,) if given is not None else info.search_path:
+    for schema in info.schemas_to_search(catalog, name.schema):
         found = catalog.schema(schema, info.database_id)
         if found is not None:
             if catalog.name_taken(info.database_id, found.id, name.name):
                 return found.id
             first = first or found.id
     return first
+
+
+def must_own_named(catalog: Catalog, info: SessionInfo, name: ast.Name) -> Relation | None:
+    """The relation of a name, or the table of such an index, if there is one; 42501 if it is another role's."""
+    place = info.database_id, name.name, schema_id_of(catalog, info, name)
+    index = catalog.index(*place)
+    found = index[0] if index is not None else catalog.relation(*place)
+    if found is not None:
+        info.authority(catalog).must_own(found, f"index {name.name}" if index else "")
+    return found
 
 
 def find_table(catalog: Catalog, info: SessionInfo, name: ast.Name) -> TableDesc:

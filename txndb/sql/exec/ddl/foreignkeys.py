@@ -14,6 +14,8 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, SchemaDesc, TableDesc
+from txndb.sql.catalog.rights.acls import REFERENCES
+from txndb.sql.catalog.rights.authority import denied
 from txndb.sql.exec.codegen import Row
 from txndb.sql.exec.ddl.backfill import each_row
 from txndb.sql.exec.ddl.context import DdlContext
@@ -46,6 +48,8 @@ async def add_foreign_key(
         raise sql_error("42809", f'cannot add NOT VALID foreign key on partitioned table "{table.name}"')
     columns = [_column(table, name) for name in node.columns]
     referenced = _referenced(parent, node)
+    if not c.authority.has_columns(parent, REFERENCES, [column.position for column in referenced]):
+        raise denied(parent)
     _check_columns(table, parent, node, name, columns, referenced)
     deleted = tuple(_column(table, column).position for column in dict.fromkeys(node.delete_columns))
     for position in deleted:

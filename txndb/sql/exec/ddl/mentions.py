@@ -33,11 +33,13 @@ from txndb.sql.parse import ast, parse
 from txndb.sql.parse.walk import nodes_in, rebuilt
 from txndb.sql.plan.bind_dml import no_rows
 from txndb.sql.plan.bind_expr import ExprBinder
+from txndb.sql.plan.bind_from import make_scan
 from txndb.sql.plan.bind_query import QueryBinder
 from txndb.sql.plan.bodies import bind_when, plan_sql_body
 from txndb.sql.plan.domains import base_type
 from txndb.sql.plan.kept import parse_located
 from txndb.sql.plan.overloads import visible_functions
+from txndb.sql.plan.policies import policy_binder
 from txndb.sql.plan.scope import Scope
 from txndb.sql.plan.views import query_of_view
 from txndb.sql.types.core import is_type_name
@@ -60,6 +62,10 @@ class KeptText(NamedTuple):
     def text(self) -> str:
         return getattr(self.part or self.owner, self.field) or ""
 
+    def _is_of(self, part: Any) -> bool:
+        """A policy has two texts, of which one may be new already."""
+        return bool(part.id == self.part.id if self.parts == "policies" else part == self.part)
+
     def put(self, c: DdlContext, text: str | None) -> None:
         """Change it in the object as that is now."""
         owner: Any = c.catalog.by_id(self.owner.id)
@@ -68,7 +74,7 @@ class KeptText(NamedTuple):
             return
         changes = {self.field: text} | ({"name": f"({text})"} if getattr(self.part, "hidden", False) else {})
         parts = tuple(
-            replace(part, **changes) if part == self.part else part for part in getattr(owner, self.parts)
+            replace(part, **changes) if self._is_of(part) else part for part in getattr(owner, self.parts)
         )
         c.apply([replace(owner, **{self.parts: parts})])
 
@@ -80,6 +86,8 @@ _OF_PARTS: Final = (
     ("statistics", "expression"),
     ("partition_key", "expression"),
     ("triggers", "when"),
+    ("policies", "using"),
+    ("policies", "check"),
     ("arguments", "default"),
 )
 
@@ -104,7 +112,7 @@ def texts_with(c: DdlContext, catalog: Catalog, names: Iterable[str]) -> list[Ke
 
 def bound_mentions(c: DdlContext, catalog: Catalog, kept: KeptText) -> list[Mention]:
     """What a text names in that catalogue, and where; raises if it means nothing there."""
-    st, owner = c.statement(catalog.noting(None)), kept.owner
+    st, owner = c.inspecting(catalog.noting(None)), kept.owner
     st.mentions, st.variables = [], None
     whole = kept.field in ("query", "body")
     st.info = replace(st.info, search_path=owner.search_path if whole else ("public", *st.info.search_path))
@@ -112,6 +120,9 @@ def bound_mentions(c: DdlContext, catalog: Catalog, kept: KeptText) -> list[Ment
         QueryBinder(st).bind_query(query_of_view(kept.text), Scope())
     elif kept.field == "body":
         plan_sql_body(st, owner)
+    elif kept.parts == "policies":
+        st.info = replace(st.info, search_path=("public",))
+        policy_binder(QueryBinder(st), owner, make_scan(st, owner, "").columns).bind(parse_located(kept.text))
     elif kept.field == "when":
         bind_when(st, owner, parse_located(kept.text))
     else:
@@ -138,7 +149,7 @@ def _unqualified(node: ast.Node) -> ast.Node:
     return replace(node, parts=node.parts[-1:]) if isinstance(node, ast.ColumnRef) else node
 
 
-def _spliced(text: str, names: Mapping[int, str], aliases: Mapping[int, str]) -> str:
+def spliced(text: str, names: Mapping[int, str], aliases: Mapping[int, str]) -> str:
     """The text with other names at these positions, some of them with an alias behind."""
     for position in sorted(names, reverse=True):
         found = DOTTED_NAME.match(text, position - 1)
@@ -173,7 +184,8 @@ def follow_renames(c: DdlContext, before: Catalog) -> None:
             (relations_of(c.info.database_id),)
         )  # no text with the old name may commit meanwhile (D9)
         sought = [old.descriptors[found].name for found in (*moved, *(found for found, _ in columns))]
-        for kept in texts_with(c, old, [*sought, *(name for _, name in columns)]):
+        texts = texts_with(c, old, [*sought, *(name for _, name in columns)])
+        for kept in sorted(texts, key=lambda one: one.parts == "policies"):  # which may read views
             _follow(c, kept, mentions_in(c, old, kept), moved, columns)
 
 
@@ -187,6 +199,9 @@ def _follow(
     named = {found for found, _ in mentions}
     if named.isdisjoint({*moved, *(found for found, _ in columns)}):
         return
+    if kept.parts == "policies":
+        _follow_policy(c, kept, mentions, moved, columns)
+        return
     names: dict[int, str] = {}
     for found, node in mentions:
         if isinstance(node, ast.ColumnRef):
@@ -196,13 +211,42 @@ def _follow(
         elif found in moved:
             names[node.pos] = qualified(c.catalog, cast(TableDesc, c.catalog.by_id(found)))
     tree = tuple(parse(kept.text)) if kept.field in ("query", "body") else ()
-    kept.put(c, _spliced(kept.text, names, dict(_implied_aliases(tree))))
+    kept.put(c, spliced(kept.text, names, dict(_implied_aliases(tree))))
     now = [one for one in kept_texts(c.catalog.descriptors[kept.owner.id]) if one.field == kept.field]
     by_name = bool(columns) and any(isinstance(node, ast.Join) and node.natural for node in nodes_in(tree))
     if tree and (by_name or named != {found for found, _ in mentions_in(c, c.catalog, now[0])}):
         raise FeatureNotSupportedError(
             f'the definition of "{kept.owner.name}" cannot follow this renaming', position=1
         )
+
+
+def _follow_policy(
+    c: DdlContext,
+    kept: KeptText,
+    mentions: list[Mention],
+    moved: set[int],
+    columns: dict[tuple[int, str], str],
+) -> None:
+    """Its own table can have no alias: columns are qualified by the new names instead."""
+    now = c.catalog.descriptors
+    called = {found: node.name for found, node in mentions if isinstance(node, ast.Name)} | {
+        kept.owner.id: kept.owner.name
+    }
+    names = {}
+    for found, node in mentions:
+        if isinstance(node, ast.ColumnRef) and (written := DOTTED_NAME.match(kept.text, node.pos - 1)):
+            table, column = node.parts
+            parts = (
+                now[found].name if called.get(found) == table else table,
+                columns.get((found, column), column),
+            )
+            names[node.pos] = ".".join(map(quote_ident, parts if "." in written[0] else parts[1:]))
+        elif found in moved:
+            names[node.pos] = qualified(c.catalog, cast(TableDesc, now[found]))
+    kept.put(c, text := spliced(kept.text, names, {}))
+    after = kept._replace(owner=now[kept.owner.id], part=replace(kept.part, **{kept.field: text}))
+    if [found for found, _ in mentions] != [found for found, _ in mentions_in(c, c.catalog, after)]:
+        raise FeatureNotSupportedError(f'policy "{kept.part.name}" cannot follow this renaming', position=1)
 
 
 def _implied_aliases(tree: object) -> Iterator[tuple[int, str]]:
@@ -229,7 +273,7 @@ def must_keep_meaning(c: DdlContext, before: Catalog, name: str) -> None:
 
 def with_schemas(c: DdlContext, statement: ast.Statement) -> ast.Statement:
     """A definition whose expressions name the schemas of their functions and types (`Statement.schemas_of`)."""
-    if set(c.info.search_path) <= {"public", c.info.temporary}:
+    if set(c.info.path_to_keep(c.catalog)) <= {"public", c.info.temporary}:
         return statement
     st = c.statement()
 
@@ -249,7 +293,7 @@ def with_schemas(c: DdlContext, statement: ast.Statement) -> ast.Statement:
                 n.pos - _SELECT: schema_of(n) for n in nodes_in(parse_located(node.text)) if schema_of(n)
             }
             names = {position: ".".join(map(quote_ident, parts)) for position, parts in inside.items()}
-            return replace(node, text=_spliced(node.text, names, {}))
+            return replace(node, text=spliced(node.text, names, {}))
         parts = schema_of(node)
         return (
             replace(node, **{"parts" if isinstance(node, ast.TypeName) else "name": parts}) if parts else node

@@ -14,7 +14,10 @@ from txndb.sql.catalog.signatures import argument_type, signature_of
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.find import must_be_here
-from txndb.sql.exec.ddl.schemas import check_role, find_schema
+from txndb.sql.exec.ddl.needed import owns_schema
+from txndb.sql.exec.ddl.owners import hand_over
+from txndb.sql.exec.ddl.roles import find_role
+from txndb.sql.exec.ddl.schemas import find_schema
 from txndb.sql.exec.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import (
@@ -95,10 +98,11 @@ async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) 
     if old is not None:
         if not or_replace:
             raise sql_error("42723", f'function "{made.name}" already exists with same argument types')
+        c.authority.must_own(old)
         _check_replacement(old, made)
-    made = replace(
-        made, id=old.id if old else await allocate_ids(c.kv, 1), comment=old.comment if old else ""
-    )
+        made = replace(made, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl)
+    else:
+        made = c.owned(replace(made, id=await allocate_ids(c.kv, 1)))
     c.apply([made])
     return made
 
@@ -167,9 +171,8 @@ def _fields(c: DdlContext, function: FunctionDesc, name: str, value: Any) -> dic
             return {"settings": _settings(c, dict(function.settings), *value)}
         case "schema":
             return {"schema_id": cast(SchemaDesc, find_schema(c, value)).id}
-        case "owner":
-            check_role(c, value)
-            return {}
+        case "leakproof" if value:
+            c.authority.must_be_superuser("define a leakproof function")
         case "rows" if not function.returns_set:
             raise sql_error("22023", "ROWS is not applicable when function does not return a set")
         case "cost" | "rows":
@@ -268,18 +271,27 @@ def _check_body(c: DdlContext, function: FunctionDesc) -> None:
         gives_whole_result(c.catalog, types, result_type(function))
     if function.form:
         body = without_stars(function.body, 0, st.stars)
-        c.apply([replace(function, body=body, search_path=c.info.search_path, uses=tuple(st.relations))])
+        c.apply(
+            [
+                replace(
+                    function, body=body, search_path=c.info.path_to_keep(c.catalog), uses=tuple(st.relations)
+                )
+            ]
+        )
 
 
-def find_routine(c: DdlContext, kind: str, which: Signature) -> FunctionDesc:
+def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bool = False) -> FunctionDesc:
     """The routine that ALTER or DROP names."""
+    kinds: tuple[str, ...] = ("function", "procedure", "aggregate") if kind == "ROUTINE" else (kind.lower(),)
+    if or_aggregate and kind == "FUNCTION":
+        kinds += ("aggregate",)
     word = "function" if kind == "ROUTINE" else kind.lower()
     st = c.statement()
     if which.name.schema is not None and not st.has_schema(which.name.schema):
         find_schema(c, which.name.schema)
     found = [function for _, function in visible_functions(st, which.name.parts)]
     if which.formals is None:
-        found = [function for function in found if kind in ("ROUTINE", function.kind.upper())]
+        found = [function for function in found if function.kind in kinds]
         if not found:
             raise sql_error("42883", f'could not find a {word} named "{which.name}"')
         if any(_types(function.inputs) != _types(found[0].inputs) for function in found):
@@ -289,7 +301,7 @@ def find_routine(c: DdlContext, kind: str, which: Signature) -> FunctionDesc:
     spelled = f"{which.name}({', '.join(argument_type(c.catalog, one) for one in given)})"
     for function in found:
         if _types(given) in (_types(function.inputs), function.procedure and _types(function.arguments)):
-            if kind not in ("ROUTINE", function.kind.upper()):
+            if function.kind not in kinds:
                 raise sql_error("42809", f"{spelled} is not a {word}")
             return function
     raise sql_error("42883", f"{word} {spelled} does not exist")
@@ -297,7 +309,12 @@ def find_routine(c: DdlContext, kind: str, which: Signature) -> FunctionDesc:
 
 async def alter_routine(c: DdlContext, node: AlterRoutine) -> str:
     """ALTER, COMMENT ON."""
-    changed = _with_options(c, find_routine(c, node.kind, node.signature), node.options)
+    found = find_routine(c, node.kind, node.signature)
+    c.authority.must_own(found)
+    if node.options[0].name == "owner":
+        hand_over(c, found, find_role(c, node.options[0].value))
+        return f"ALTER {node.kind}"
+    changed = _with_options(c, found, node.options)
     other = _same_signature(c, changed)
     if other is not None and other.id != changed.id:
         raise sql_error("42723", f"function {signature_of(c.catalog, other)} already exists")
@@ -310,7 +327,10 @@ async def drop_routines(c: DdlContext, node: DropRoutine) -> str:
     found = []
     for which in node.signatures:
         try:
-            found.append(find_routine(c, node.kind, which).id)
+            function = find_routine(c, node.kind, which)
+            if not owns_schema(c, function.schema_id):
+                c.authority.must_own(function)
+            found.append(function.id)
         except SqlError as error:
             if not node.if_exists or error.code not in ("42883", "42704", "3F000"):
                 raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,6 +17,9 @@ from txndb.sql.exec.ddl import (
     drop,
     extensions,
     indexes,
+    needed,
+    owners,
+    roles,
     schemas,
     sequences,
     types,
@@ -28,14 +32,24 @@ from txndb.sql.exec.ddl.context import DdlContext, Outcome
 from txndb.sql.exec.ddl.dependents import drop_dependents
 from txndb.sql.exec.ddl.descent.copies import follow_parents
 from txndb.sql.exec.ddl.exclusions import create_table_with_exclusions
+from txndb.sql.exec.ddl.find import must_own_named
 from txndb.sql.exec.ddl.mentions import follow_renames, must_keep_meaning, with_schemas
-from txndb.sql.exec.ddl.rights import roles
+from txndb.sql.exec.ddl.rights import grants, owned, policies
 from txndb.sql.exec.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.exec.ddl.statistics import change_statistics, create_statistics
 from txndb.sql.exec.ddl.triggers import alter_trigger, create_trigger, drop_trigger
 from txndb.sql.parse import ast
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
-from txndb.sql.parse.righttree import AlterRole, CreateRole, DropRole, GrantRole
+from txndb.sql.parse.righttree import (
+    AlterRole,
+    ChangeOwned,
+    CreateRole,
+    DefaultPrivileges,
+    DropRole,
+    Grant,
+    GrantRole,
+    Policy,
+)
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
@@ -90,6 +104,10 @@ _HANDLERS: dict[type, Handler] = {
     AlterRole: roles.alter_role,
     DropRole: roles.drop_role,
     GrantRole: roles.grant_role,
+    Grant: grants.grant,
+    DefaultPrivileges: grants.default_privileges,
+    ChangeOwned: owned.change_owned,
+    Policy: policies.change_policy,
 }
 
 
@@ -136,7 +154,9 @@ async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> 
     actions = getattr(node, "actions", ())
     cascade = getattr(node, "cascade", False) or any(getattr(action, "cascade", False) for action in actions)
     _follow_names(c, before, node)
-    takes_away = isinstance(node, ast.Drop | ast.AlterTable | ast.Rename | DropRoutine | AlterComposite)
+    takes_away = isinstance(
+        node, ast.Drop | ast.AlterTable | ast.Rename | DropRoutine | AlterComposite | ChangeOwned
+    )
     if takes_away:
         await drop_dependents(c, before, cascade=cascade)
     keep_fields_in_step(c, before)
@@ -145,6 +165,8 @@ async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> 
         _check_views(c, before, node, cascade)
         if c.catalog is not left:
             await drop_dependents(c, before, cascade=cascade)
+        policies.check_policies(c, before, cascade=cascade)
+    owners.follow_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
 
 
@@ -178,17 +200,32 @@ async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> N
     c.info = info
 
 
+def _maintained(c: DdlContext, node: ast.Statement) -> object:
+    """The table whose kept expressions the statement evaluates for its owner."""
+    if isinstance(node, ast.CreateIndex | ast.Reindex | ast.Refresh):
+        return must_own_named(
+            c.catalog, c.info, node.table if isinstance(node, ast.CreateIndex) else node.name
+        )
+    return None
+
+
 async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     """Run one DDL statement."""
     before = context.catalog
     node = schemas.for_its_kind(context, node)
+    needed.must_be_allowed(context, node)
     if isinstance(node, _KEEP_EXPRESSIONS):
         node = with_schemas(context, node)
-    tag = await _HANDLERS[type(node)](context, node)
-    if context.changed:
-        await _consequences(context, before, node)
-    if isinstance(node, ast.CreateSchema):
-        await _fill_schema(context, node.name or node.role or "", node.elements)
+    table = _maintained(context, node)
+    with context.maintaining(table) if isinstance(table, TableDesc) else nullcontext():
+        tag = await _HANDLERS[type(node)](context, node)
+        if context.changed:
+            needed.must_allow_results(context, before)
+            await _consequences(context, before, node)
+    if isinstance(node, ast.CreateSchema) and node.elements:
+        owner = roles.find_role(context, node.role or "")
+        with context.info.identity.acting_as(context.catalog, owner.id):
+            await _fill_schema(context, node.name or owner.name, node.elements)
     if gone := context.cascaded:
         context.note(f"drop cascades to {gone[0] if len(gone) == 1 else f'{len(gone)} other objects'}")
     catalog = context.catalog if context.changed else None

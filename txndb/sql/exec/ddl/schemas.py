@@ -18,14 +18,17 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import find_stored_type
+from txndb.sql.catalog.rights.acls import CREATE, Owned
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.defaults import with_renamed
 from txndb.sql.exec.ddl.find import must_be_here, schema_id_of
-from txndb.sql.exec.ddl.rights.roles import find_role
+from txndb.sql.exec.ddl.owners import hand_over
+from txndb.sql.exec.ddl.roles import find_role
 from txndb.sql.exec.ddl.types import find_type_named, rename_type
 from txndb.sql.parse import ast
 
@@ -34,21 +37,26 @@ _KINDS = {"TABLE": TableDesc, "VIEW": ViewDesc, "SEQUENCE": SequenceDesc, "MATER
 
 async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
     """CREATE SCHEMA."""
-    if node.role is not None:
-        check_role(c, node.role)
-    name = node.name or node.role
-    assert name is not None  # the grammar wants one of them
+    owner = find_role(c, node.role or "")
+    c.authority.must_be_member(owner)
+    name = node.name or owner.name
     c.needs("schemas", node.pos)
-    if name.startswith("pg_"):
-        detail = 'The prefix "pg_" is reserved for system schemas.'
-        raise sql_error("42939", f'unacceptable schema name "{name}"', detail=detail)
+    _must_not_be_reserved(name)
     if c.catalog.schema(name, c.info.database_id) is not None or name == "information_schema":
         if not node.if_not_exists:
             raise sql_error("42P06", f'schema "{name}" already exists')
         c.note(f'schema "{name}" already exists, skipping', "42P06")
         return "CREATE SCHEMA"
-    c.apply([SchemaDesc(await allocate_ids(c.kv, 1), name, database_id=c.info.database_id)])
+    c.apply(
+        [c.owned(SchemaDesc(await allocate_ids(c.kv, 1), name, database_id=c.info.database_id), owner.id)]
+    )
     return "CREATE SCHEMA"
+
+
+def _must_not_be_reserved(name: str) -> None:
+    if name.startswith("pg_"):
+        detail = 'The prefix "pg_" is reserved for system schemas.'
+        raise sql_error("42939", f'unacceptable schema name "{name}"', detail=detail)
 
 
 def find_schema(c: DdlContext, name: str, *, if_exists: bool = False) -> SchemaDesc | None:
@@ -147,7 +155,10 @@ def _renamed_defaults(c: DdlContext, sequence: SequenceDesc, name: str) -> list[
     """Tables whose columns take their numbers from it: the text of their defaults names it."""
     changed = []
     for table in c.catalog.tables(c.info.database_id):
-        columns = tuple(with_renamed(column, sequence.name, name) for column in table.columns)
+        names = Namespace(
+            c.catalog, table.database_id, (c.catalog.descriptors[table.schema_id].name, "public")
+        )
+        columns = tuple(with_renamed(column, names, sequence, name) for column in table.columns)
         if columns != table.columns:
             changed.append(msgspec.structs.replace(table, columns=columns))
     return changed
@@ -158,29 +169,42 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
     assert found is not None
     if found.id == PUBLIC_SCHEMA_ID:
         raise FeatureNotSupportedError("the schema public cannot be renamed", position=node.pos)
-    if c.catalog.schema(node.new, c.info.database_id) is not None:
+    c.authority.must_have(c.database, CREATE)
+    _must_not_be_reserved(node.new)
+    if c.catalog.schema(node.new, c.info.database_id) is not None or node.new == "information_schema":
         raise sql_error("42P06", f'schema "{node.new}" already exists')
     c.apply([msgspec.structs.replace(found, name=node.new)])
 
 
-def check_role(c: DdlContext, role: str) -> None:
-    find_role(c, role)
+def find_owned(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Owned | None:
+    """What has an owner and is no function. TABLE serves for every relation."""
+    if kind == "DATABASE":
+        database = c.catalog.database(name.name)
+        if database is None:
+            raise sql_error("3D000", f'database "{name.name}" does not exist')
+        return database
+    if kind == "SCHEMA":
+        return find_schema(c, name.name)
+    if kind in ("TYPE", "DOMAIN"):
+        return find_type_named(c, name)
+    place = c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name)
+    if c.catalog.index(*place) is not None:
+        raise sql_error("42809", f'"{name.name}" is an index')
+    return (kind == "TABLE" and c.catalog.relation(*place)) or find_object(c, kind, name, if_exists=if_exists)
 
 
 async def own(c: DdlContext, node: ast.Owner) -> str:
-    """ALTER … OWNER TO: all roles have all rights, so that there is nothing to change."""
-    if node.kind == "DATABASE":
-        if c.catalog.database(node.name.name) is None:
-            raise sql_error("3D000", f'database "{node.name.name}" does not exist')
-    elif node.kind == "SCHEMA":
-        find_schema(c, node.name.name)
-    elif node.kind in ("TYPE", "DOMAIN"):
-        find_type_named(c, node.name)
-    elif node.kind != "TABLE" or not c.catalog.name_taken(  # ALTER TABLE serves for every relation
-        c.info.database_id, schema_id_of(c.catalog, c.info, node.name), node.name.name
-    ):
-        find_object(c, node.kind, node.name, if_exists=node.if_exists)
-    check_role(c, node.role)
+    """ALTER … OWNER TO."""
+    name = node.name
+    index = node.kind == "TABLE" and c.catalog.index(
+        c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name)
+    )
+    if index:
+        c.authority.must_own(index[0])
+        if find_role(c, node.role).id != index[0].owner_id:
+            c.warn(f'cannot change owner of index "{name.name}"', "42809")
+    elif (found := find_owned(c, node.kind, name, if_exists=node.if_exists)) is not None:
+        hand_over(c, found, find_role(c, node.role))
     return f"ALTER {node.kind}"
 
 
@@ -209,6 +233,8 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
         case "SCHEMA":
             schema = find_schema(c, node.name.name)
             assert schema is not None
+            if schema.id == PUBLIC_SCHEMA_ID:
+                c.authority.must_be_superuser("comment on the schema that all databases share")
             c.apply([msgspec.structs.replace(schema, comment=text)])
         case "TYPE":
             stored = find_type_named(c, node.name)
@@ -228,6 +254,8 @@ def _comment_column(c: DdlContext, name: ast.Name, text: str) -> Descriptor:
     must_be_here(c.info, relation)
     found = c.catalog.relation(c.info.database_id, relation.name, schema_id_of(c.catalog, c.info, relation))
     type_ = None if found else find_stored_type(CatalogContext(c.catalog, c.info), relation.parts)
+    if (holder := found or type_) is not None:
+        c.authority.must_own(holder)
     if type_ is not None and type_.composite:
         return _with_column(type_, type_.columns, name.name, text)
     if found is None:

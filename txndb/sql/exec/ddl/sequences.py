@@ -29,7 +29,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
             raise sql_error("42P07", f'relation "{name}" already exists')
         c.note(f'relation "{name}" already exists, skipping', "42P07")
         return "CREATE SEQUENCE"
-    made = SequenceDesc(await allocate_ids(c.kv, 1), c.info.database_id, schema_id, name)
+    made = c.owned(SequenceDesc(await allocate_ids(c.kv, 1), c.info.database_id, schema_id, name))
     made = with_options(c, made, node.options, new=True)
     if made.min_value is not None or made.cycle:
         c.needs("sequences with MINVALUE or CYCLE", node.pos)
@@ -191,6 +191,8 @@ def _owned(c: DdlContext, made: SequenceDesc, options: ast.SequenceOptions) -> S
         )
     table = find_object(c, "TABLE", ast.Name(owner[:-1]))
     assert isinstance(table, TableDesc)
+    if table.owner_id != made.owner_id:
+        raise sql_error("55000", "sequence must have same owner as table it is linked to")
     column = table.column(owner[-1])
     if column is None:
         raise sql_error("42703", f'column "{owner[-1]}" of relation "{table.name}" does not exist')

@@ -13,7 +13,7 @@ from txndb.sql.catalog.pgcatalog.objects import as_element, without_parentheses
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.find import find_table
-from txndb.sql.exec.ddl.schemas import check_role
+from txndb.sql.exec.ddl.roles import find_role
 from txndb.sql.exec.ddl.stored import check_binder, written_out
 from txndb.sql.parse import ast
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
@@ -87,6 +87,7 @@ async def change_statistics(c: DdlContext, node: ChangeStatistics) -> str:
     for name in node.names:
         if found := _find(c, [name.schema] if name.schema else c.info.search_path, name.name):
             table, old = found
+            c.authority.must_own(table, f"statistics object {old.name}")
             left = [_changed(c, table, one, node) if one is old else one for one in table.statistics]
             c.apply([replace(table, statistics=tuple(filter(None, left)))])
         elif node.if_exists:
@@ -111,6 +112,6 @@ def _changed(
         case "COMMENT", str(text):
             return replace(old, comment=text)
         case "OWNER", str(role):
-            check_role(c, role)
+            find_role(c, role)
             return old
     return None

@@ -56,7 +56,7 @@ def for_all_sessions(st: Statement, text: str) -> str:
     """The expression with every schema but public; sequences, which are looked up when it runs, with that too."""
     catalog, here = st.catalog, st.info.database_id
     public = Namespace(catalog, here)
-    text = Namespace(catalog, here, st.info.search_path).expression_for(public, text)
+    text = Namespace(catalog, here, st.info.path_to_keep(catalog)).expression_for(public, text)
     return public.expression_for(Namespace(catalog, here, ()), text, ("regclass",))
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import SchemaDesc
+from txndb.sql.catalog.rights.acls import TEMPORARY
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.exec.ddl.context import DdlContext
@@ -30,6 +31,12 @@ async def schema_for(c: DdlContext, name: ast.Name, persistence: str) -> int:
             "42P16", "cannot create temporary relation in non-temporary schema", position=name.pos
         )
     c.needs("temporary tables", name.pos)
+    if not c.authority.has(c.database, TEMPORARY):
+        raise sql_error(
+            "42501",
+            f'permission denied to create temporary tables in database "{c.info.database}"',
+            position=name.pos,
+        )
     schema_name = own_schema(c.info)
     found = c.catalog.schema(schema_name, c.info.database_id)
     if found is None:

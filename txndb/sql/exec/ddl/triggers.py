@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
+from txndb.sql.catalog.rights import acls
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.exec.ddl.context import DdlContext
@@ -57,6 +58,7 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
     c.needs("triggers", node.pos)
     owner = _relation(c, node.table)
     _check_kind(owner, node)
+    c.authority.must_have(owner, acls.TRIGGER)
     _check_transitions(owner, node)
     if node.when is not None:
         _check_when(c, owner, node, node.when.expr)
@@ -86,6 +88,7 @@ def _function(c: DdlContext, name: ast.Name) -> FunctionDesc:
     found = next((f for _, f in visible_functions(c.statement(), name.parts) if not f.inputs), None)
     if found is None:
         raise sql_error("42883", f"function {name}() does not exist")
+    c.authority.must_have(found, acls.EXECUTE)
     if found.result.type_oid != TRIGGER.oid:
         raise sql_error("42P17", f"function {name} must return type trigger")
     return found
@@ -159,6 +162,7 @@ async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
     """DROP TRIGGER."""
     try:
         owner = _relation(c, node.table)
+        c.authority.must_own(owner)
         c.apply([without_trigger(owner, _trigger(owner, node.name))])
     except SqlError as error:
         if not node.if_exists or error.code not in ("42P01", "42704"):
@@ -170,6 +174,7 @@ async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
 async def alter_trigger(c: DdlContext, node: AlterTrigger) -> str:
     """ALTER TRIGGER … RENAME, COMMENT ON TRIGGER."""
     owner = _relation(c, node.table)
+    c.authority.must_own(owner)
     old = _trigger(owner, node.name)
     c.apply(
         [with_trigger(owner, replace(old, name=node.new) if node.new else replace(old, comment=node.comment))]

@@ -42,7 +42,7 @@ async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
                 detail=f"Key (enumtypid, enumlabel)=({name}, {label}) already exists.",
             )
     labels = tuple(EnumLabel(at * GAP, label) for at, label in enumerate(node.labels, 1))
-    c.apply([TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, labels)])
+    c.apply([c.owned(TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, labels))])
     return "CREATE TYPE"
 
 
@@ -55,7 +55,7 @@ def _check_label(label: str) -> None:
 def find_type_named(c: DdlContext, name: ast.Name, *, if_exists: bool = False) -> TypeDesc | None:
     """A stored type; 42704, or a notice."""
     must_be_here(c.info, name)
-    for schema in (name.schema,) if name.schema is not None else c.info.search_path:
+    for schema in c.info.schemas_to_search(c.catalog, name.schema):
         schema_found = c.catalog.schema(schema, c.info.database_id)
         if schema_found is None:
             if name.schema is not None and not if_exists:

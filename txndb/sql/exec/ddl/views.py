@@ -21,7 +21,6 @@ from txndb.sql.exec.executable import Executable
 from txndb.sql.exec.table import column_type
 from txndb.sql.parse import ast, parse_one
 from txndb.sql.plan.bind_query import QueryBinder
-from txndb.sql.plan.physical import Plan
 from txndb.sql.plan.planner import plan_statement
 from txndb.sql.plan.scope import Scope, target_schema_id
 from txndb.sql.plan.targets import ChangeTarget
@@ -51,7 +50,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     c.needs("views", node.pos)
     name = node.name.name
     st = c.statement()
-    st.stars = {}
+    st.stars, st.demands.with_policies = {}, False
     plan, names = QueryBinder(st).bind_query(node.query, Scope())
     columns = _columns(names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
     text = without_stars(node.text, node.start, st.stars)
@@ -62,6 +61,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
             raise sql_error("42P07", f'relation "{name}" already exists')
         if not isinstance(old, ViewDesc):
             raise sql_error("42809", f'"{name}" is not a view')
+        c.authority.must_own(old)
         _check_replacement(old, columns)
     made = ViewDesc(
         old.id if old is not None else await allocate_ids(c.kv, 1),
@@ -70,14 +70,20 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
         name,
         tuple(columns),
         text,
-        c.info.search_path,
+        c.info.path_to_keep(c.catalog),
         tuple(st.relations),
         old.comment if old is not None else "",
     )
-    made = replace(made, options=node.options)
+    made = c.owned(replace(made, options=node.options))
     check_view_options(c, made)
     if old is not None:
-        made = replace(made, columns=(*old.columns, *columns[len(old.columns) :]), triggers=old.triggers)
+        made = replace(
+            made,
+            columns=(*old.columns, *columns[len(old.columns) :]),
+            triggers=old.triggers,
+            owner_id=old.owner_id,
+            acl=old.acl,
+        )
     if made.id in made.uses:
         raise sql_error("42P17", f'infinite recursion detected in rules for relation "{name}"')
     c.apply([made])
@@ -88,7 +94,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
 def _writable(c: DdlContext, view: ViewDesc) -> tuple[int, ...]:
     name = ast.Name((c.catalog.descriptors[view.schema_id].name, view.name))
     try:
-        target = ChangeTarget(QueryBinder(c.statement()), name, "UPDATE")
+        target = ChangeTarget(QueryBinder(c.inspecting()), name, "UPDATE")
     except SqlError:
         return ()
     return () if target.instead else tuple(at for at, column in enumerate(target.columns.values()) if column)
@@ -160,7 +166,7 @@ def _reason(old: Catalog, view: ViewDesc, changed: set[int]) -> str:
 def _works(c: DdlContext, view: ViewDesc) -> bool:
     """Whether the view's query gives what it gave."""
     try:
-        plan = bind_view(QueryBinder(c.statement()), view)
+        plan = bind_view(QueryBinder(c.inspecting()), view)
     except TxndbError:
         return False
     return [column.type.oid for column in plan.columns] == [column.type_oid for column in view.columns] or (
@@ -203,7 +209,7 @@ async def _make(
             raise sql_error("42P07", f'relation "{name.name}" already exists')
         c.note(f'relation "{name.name}" already exists, skipping', "42P07")
         return None
-    output = _plan(c, query).output or ()
+    output = plan_statement(c.statement(), query, to_run=False).output or ()
     columns = _columns([o.name for o in output], [o.type for o in output], given, what)
     for column in columns:
         if (element_of(type_ := column_type(column)) or type_).category == "P":
@@ -212,29 +218,29 @@ async def _make(
     first = await allocate_ids(c.kv, 2)
     rowid = ColumnDesc(len(columns), rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
     primary = IndexDesc(first + 1, f"{name.name}_rowid", (rowid.position,), (False,), True)
-    made = TableDesc(
-        first,
-        c.info.database_id,
-        schema_id,
-        name.name,
-        (*columns, rowid),
-        len(columns) + 1,
-        primary,
-        False,
+    made = c.owned(
+        TableDesc(
+            first,
+            c.info.database_id,
+            schema_id,
+            name.name,
+            (*columns, rowid),
+            len(columns) + 1,
+            primary,
+            False,
+        )
     )
     c.apply([made])
     return made
-
-
-def _plan(c: DdlContext, node: ast.Statement) -> Plan:
-    return plan_statement(c.statement(), node)
 
 
 async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
     """Insert a query's rows; how many."""
     schema = next(s.name for s in c.catalog.schemas(c.info.database_id) if s.id == table.schema_id)
     insert = ast.Insert(ast.Name((schema, table.name)), None, (), (), query)
-    plan = _plan(c, insert)
+    st = c.statement()
+    st.demands.filled = table.id
+    plan = plan_statement(st, insert)
     x = c.x.with_params([*c.x.params, *[None] * plan.outer_count])
     x.catalog = c.catalog
     count, _ = await Executable(c.catalog, plan).run(x)
@@ -255,7 +261,11 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
         return "CREATE MATERIALIZED VIEW"
     count = await _fill(c, made, node.query) if node.with_data else 0
     c.apply(
-        [msgspec.structs.replace(made, query=text, search_path=c.info.search_path, populated=node.with_data)]
+        [
+            msgspec.structs.replace(
+                made, query=text, search_path=c.info.path_to_keep(c.catalog), populated=node.with_data
+            )
+        ]
     )
     return f"SELECT {count}" if node.with_data else "CREATE MATERIALIZED VIEW"
 
@@ -274,10 +284,10 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     if node.with_data:
         query = parse_one(found.query)
         assert isinstance(query, ast.Query)
-        path, c.info.search_path = c.info.search_path, found.search_path
+        info, c.info = c.info, replace(c.info, search_path=found.search_path, role_id=found.owner_id)
         try:
             await _fill(c, empty, query)
         finally:
-            c.info.search_path = path
+            c.info = info
     c.apply([msgspec.structs.replace(empty, query=found.query, populated=node.with_data)])
     return "REFRESH MATERIALIZED VIEW"

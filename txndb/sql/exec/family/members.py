@@ -126,7 +126,7 @@ def _no_partition(level: Level, key: Row, x: ExecContext) -> SqlError:
     detail = f"Partition key of the failing row contains ({names}) = ({values})."
     return sql_error(
         "23514", f'no partition of relation "{table.name}" found for row', detail=detail, table=table.name
-    )
+    ).showing(table, [column.position for column in table.columns if not column.hidden])
 
 
 def with_assigned(gen: Codegen, values: Iterable[tuple[int, Bound]], width: int) -> Batch:

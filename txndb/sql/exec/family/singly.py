@@ -58,7 +58,7 @@ class _Run:
             self._parts[member] = Changing(member.target, self.x, self._since, EVENTS, assigned, named=False)
         return self._parts[member]
 
-    async def proposed(self, wide: Row) -> tuple[Member, Row | None]:
+    async def proposed(self, wide: Row, event: str = "INSERT") -> tuple[Member, Row | None]:
         """Where a new row goes, and as what; None if a trigger says to leave it."""
         member = self.members.route(wide, self.x)
         part, (given,) = self.of(member), await self.x.call(member.new_rows, [wide])
@@ -66,7 +66,7 @@ class _Run:
         handed = any(trigger.parent_id for trigger in part.triggers["INSERT"].before_rows)
         if row is not None and handed and not member.takes(row, self.x):
             raise FeatureNotSupportedError("a BEFORE INSERT trigger cannot move a row to another partition")
-        return member, None if row is None else await part.complete(row)
+        return member, None if row is None else await part.complete(row, event)
 
     async def insert(self, member: Member, row: Row | None) -> None:
         """One that was `proposed`."""
@@ -87,7 +87,7 @@ class _Run:
         if new is None:
             return
         if member.takes(new, self.x):
-            new = await part.complete(new)
+            new = await part.complete(new, "UPDATE")
             await part.write(old, new)
         elif may_move:
             member, new = await self._move(member, old, new)
@@ -106,7 +106,7 @@ class _Run:
                 )
         if not await self.of(source).change(old, None):
             return source, None
-        member, row = await self.proposed(source.wide(new))
+        member, row = await self.proposed(source.wide(new), "UPDATE")
         if row is None:
             self._note(source.wide(old), None)
         else:

@@ -3,17 +3,19 @@
 Through projections (by substitution, if nothing volatile is involved), to the sides of joins, below subqueries that it
 does not use, or that have one value for all rows, below grouping when it is over the keys only; at last into scans,
 where access paths and the filters at the leaseholder come from. Never below LIMIT or DISTINCT ON, never to the padded
-side of an outer join.
+side of an outer join; below a barrier only what is leakproof.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from txndb.sql.plan.expr import Bound, Col, Const, Param, columns_of, conjuncts, is_volatile, transform
+from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, conjuncts, is_volatile, transform
+from txndb.sql.plan.leaks import computed_bound, is_leakproof
 from txndb.sql.plan.logical import (
     Aggregation,
     Apply,
+    Barrier,
     Distinct,
     Filter,
     Join,
@@ -25,11 +27,33 @@ from txndb.sql.plan.logical import (
     is_volatile_plan,
     transform_up,
 )
+from txndb.sql.types.core import BOOL
 
 
 def push_filters(plan: Logical) -> Logical:
     """The rule."""
-    return transform_up(plan, _visit)
+    return transform_up(transform_up(plan, _visit), _without_barrier)
+
+
+def _without_barrier(node: Logical) -> Logical:
+    if not isinstance(node, Barrier):
+        return node
+    return msgspec.structs.replace(node.input, guarded=True) if isinstance(node.input, Scan) else node.input
+
+
+def _barrier(node: Barrier, conditions: list[Bound]) -> Logical:
+    first, down, stay = [], [], []
+    for condition in conditions:
+        if not columns_of(condition) and not is_volatile(condition):
+            first.append(condition)
+        elif is_leakproof(condition):
+            down.append(condition)
+        elif (bound := computed_bound(condition)) is not None:
+            first.append(Call(BOOL, "computed", (bound,), lambda _: True, strict=False, volatility="s"))
+            down.append(condition)
+        else:
+            stay.append(condition)
+    return _filter(_filter(node.with_inputs((push(node.input, down),)), first), stay)
 
 
 def _visit(node: Logical) -> Logical:
@@ -57,6 +81,8 @@ def push(node: Logical, conditions: list[Bound]) -> Logical:
             return _filter(msgspec.structs.replace(node, filters=(*node.filters, *down)), stay)
         case Filter():
             return push(node.input, [*conjuncts_of(node), *conditions])
+        case Barrier():
+            return _barrier(node, conditions)
         case Project():
             return _project(node, conditions)
         case Join():

@@ -88,6 +88,10 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
         )
         key = f"COPY {node.table} ({', '.join(names)})"
         _, found = await session.planner.planned(Source(key, node=insert), used)
+        if info.authority(catalog).is_under_policies(table):
+            raise FeatureNotSupportedError(
+                "COPY FROM not supported with row-level security", hint="Use INSERT."
+            )
         columns = {c.name: column_type(c) for c in table.columns if not c.hidden}
         layout = layout_of(node, session.context.settings.get("client_encoding"), names, tuple(columns))
         column_types = [columns[name] for name in names]

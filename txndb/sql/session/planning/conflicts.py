@@ -7,11 +7,12 @@ from txndb.errors import RetryError
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.types.core import type_by_oid
 from txndb.sql.types.ordering import key_form
 
 
-def describe_conflict(error: RetryError, catalog: Catalog) -> None:
+def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) -> None:
     """Add table, index and key values to an error that knows only the key's bytes; nothing for keys of no table."""
     place = decode_table_prefix(error.key)
     if place is None:
@@ -30,6 +31,8 @@ def describe_conflict(error: RetryError, catalog: Catalog) -> None:
                 values = ()  # a span's bound, or only the beginning of a key
             if index.classes or any(key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != 1042):
                 values = ()  # the key holds something else than the values
+            if not info.authority(catalog).may_see(table, index.columns):
+                values = ()
             names = ", ".join(c.name for c in columns[: len(values)])
             texts = ", ".join(
                 "null" if v is None else types.format_text(type_by_oid(c.type_oid), v)

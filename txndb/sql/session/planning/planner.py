@@ -103,7 +103,7 @@ class Planner:
         if error.position:
             error.position = source.original_position(error.position)
         if isinstance(error, RetryError) and error.key and not error.table:
-            describe_conflict(error, self._functions.catalog)
+            describe_conflict(error, self._functions.catalog, self._context.info)
 
     def _key(self, catalog: Catalog, source: Source) -> tuple[Any, ...]:
         info = self._context.info
@@ -113,7 +113,7 @@ class Planner:
             source.kinds,
             info.database_id,
             info.search_path,
-            info.user,
+            info.rights_key,
         )
 
     def _kept(self, catalog: Catalog, source: Source, block: Block) -> Executable | None:
@@ -181,7 +181,13 @@ class Planner:
             if found.plan.procedure is None:
                 self._services.plans.put(source.text, found.read_only)
 
-    def _plan(self, catalog: Catalog, source: Source, block: Block) -> tuple[Plan, frozenset[Use]]:
+    async def described(self, source: Source, block: Block) -> Plan:
+        """A plan that is not to be run: a statement may be prepared before the role is set that runs it."""
+        return self._plan(await block.noting_catalog(), source, block, to_run=False)[0]
+
+    def _plan(
+        self, catalog: Catalog, source: Source, block: Block, *, to_run: bool = True
+    ) -> tuple[Plan, frozenset[Use]]:
         """The plan, and what was looked up for it."""
         context = self._context
         uses: set[Use] = set()
@@ -193,7 +199,7 @@ class Planner:
         statement.all_typed = source.client_params
         statement.variables = source.variables
         try:
-            plan = plan_statement(statement, self.node(source))
+            plan = plan_statement(statement, self.node(source), to_run=to_run)
             alone = {column for scan in scans_of_one(plan.root) for column in scan.layout}
             for relation, columns in statement.system_scans:
                 if alone.isdisjoint(columns):

@@ -26,6 +26,12 @@ class PreparedStatement:
         self.columns: tuple[ColumnInfo, ...] | None = None
         """The result columns its client was told of; None if of none."""
 
+    def describe(self, param_types: tuple[SqlType, ...], columns: tuple[ColumnInfo, ...] | None) -> None:
+        """What planning has found."""
+        self.param_types = self.source.param_types = param_types
+        self.param_oids = self.source.kinds = tuple(t.oid for t in param_types)
+        self.tell(columns)
+
     def tell(self, columns: tuple[ColumnInfo, ...] | None) -> None:
         """Its client is told of these columns, and is to get no others."""
         self.columns = self.source.told = columns

@@ -38,6 +38,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.routines.program import Planned, converter
 from txndb.sql.session.session import Session
+from txndb.sql.session.settings import AUTHORIZATION, ROLE
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType
 from txndb.sql.types.nested.records import type_of_record
 from txndb.txn.api import ReadView
@@ -105,11 +106,11 @@ class Nesting:
         return self.context.look_into(self.block.bound() or wait(self.block.current_catalog()), self.block)
 
     def kept(self, key: object, make: Callable[[Statement], T]) -> T:
-        """What `make` gives, made once for a catalogue; what it has looked up is used from here on."""
+        """What `make` gives, made once for a catalogue and role; what it has looked up is used from here on."""
         block, context = self.block, self.context
         while True:
             catalog = block.bound() or wait(block.current_catalog())
-            found: Any = catalog.derived.get(key)
+            found: Any = catalog.derived.get((key, context.info.rights_key))
             if found is None:
                 uses: set[Use] = set()
                 st = Statement(catalog.noting(uses), context.info, context.services.virtual, [], context.env)
@@ -119,7 +120,7 @@ class Nesting:
                     if block.may_use(frozenset(uses)):
                         raise
                 if found is not None and key is not None:
-                    catalog.derived[key] = found
+                    catalog.derived[key, context.info.rights_key] = found
             if found is not None and block.may_use(found[1]):
                 return cast(T, found[0])
             wait(block.renew())
@@ -146,7 +147,7 @@ class Nesting:
         catalog, found = wait(self.session.planner.planned(source, self.block))
         if found.plan.as_of is not None:
             raise FeatureNotSupportedError("AS OF SYSTEM TIME is not supported in a function")
-        return Planned(found, catalog, self.context.info.search_path)
+        return Planned(found, catalog, self.context.info)
 
     def is_current(self, planned: Planned) -> bool:
         """Whether a plan that was kept may run."""
@@ -155,6 +156,7 @@ class Nesting:
             catalog is not None
             and catalog.derived is planned.derived
             and planned.search_path == self.context.info.search_path
+            and planned.rights_key == self.context.info.rights_key
             and not found.uses_more
             and self.block.may_use(found.uses)
         )
@@ -205,7 +207,9 @@ class Nesting:
     def settings(self, settings: Sequence[tuple[str, str]]) -> Iterator[None]:
         """A function's SET clauses. A plain SET inside outlasts them, SET LOCAL does not."""
         own = self.context.settings
-        before = [(name, own.values.get(name), name in own.replaced) for name, _ in settings]
+        names = [name.lower() for name, _ in settings]
+        names += [ROLE] * (AUTHORIZATION in names)
+        before = [(name, own.values.get(name), name in own.replaced) for name in names]
         try:
             for name, value in settings:
                 own.set_for(name, value, local=True)
@@ -214,7 +218,28 @@ class Nesting:
         finally:
             for name, old, was_local in before:
                 if name in own.replaced:
-                    own.set_for(name, old, local=was_local)
+                    own.put_back(name, old, local=was_local)
+            self.session.transactions.settings_changed()
+
+    @contextmanager
+    def maintaining(self, catalog: Catalog, owner_id: int) -> Iterator[None]:
+        """Work on another role's table or view. Its functions run with its rights, and leave nothing behind that would
+        run with this session's: they do not write, and what they set is undone."""
+        if owner_id == self.context.info.role_id:
+            yield
+            return
+        settings, distrusted = (
+            self.context.settings,
+            not self.context.info.authority(catalog).of(owner_id).superuser,
+        )
+        before = dict(settings.values), dict(settings.replaced)
+        self.steady += distrusted
+        try:
+            with self.context.identity.acting_as(catalog, owner_id):
+                yield
+        finally:
+            self.steady -= distrusted
+            settings.values, settings.replaced = before
             self.session.transactions.settings_changed()
 
     def attempt(self, work: Callable[[], T], catches: Callable[[TxndbError], bool]) -> T | TxndbError:
@@ -228,6 +253,7 @@ class Nesting:
                 if isinstance(error, SessionTimeoutError) or not catches(error):
                     raise
                 self.block.check_lease()
+                self.context.identity.withhold(error)
                 undo()
                 return error
 

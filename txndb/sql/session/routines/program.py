@@ -8,6 +8,7 @@ from typing import Any
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.exec.codegen import Codegen, row_tuple
 from txndb.sql.exec.executable import Executable
 from txndb.sql.parse.plpgsql import tree as pl
@@ -28,14 +29,14 @@ Convert = Callable[[Any, Any], Any]
 
 
 class Planned:
-    """A statement of a function, for one catalogue, search path and shape of its row variables."""
+    """A statement of a function, for one catalogue, role, search path and shape of its row variables."""
 
-    __slots__ = ("derived", "evaluate", "found", "made", "search_path")
+    __slots__ = ("derived", "evaluate", "found", "made", "rights_key", "search_path")
 
-    def __init__(self, found: Executable, catalog: Catalog, search_path: tuple[str, ...]) -> None:
+    def __init__(self, found: Executable, catalog: Catalog, info: SessionInfo) -> None:
         self.found = found
         self.derived = catalog.derived
-        self.search_path = search_path
+        self.search_path, self.rights_key = info.search_path, info.rights_key
         self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])
         """The class of its rows; None if it gives none."""
         self.evaluate = _evaluator(found.plan)

@@ -13,6 +13,7 @@ from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.rights.acls import EXECUTE
 from txndb.sql.catalog.rowtypes import row_type_of
 from txndb.sql.exec.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.exec.build import Builder
@@ -131,7 +132,7 @@ class Routines:
             return Program(function, bind_body(st, function, call, trigger), call.result)
 
         info = self._context.info
-        return self.nesting.kept((call, trigger and trigger.id, info.search_path, info.user), make)
+        return self.nesting.kept((call, trigger and trigger.id, info.search_path), make)
 
     def call(
         self,
@@ -148,12 +149,35 @@ class Routines:
         )
         if firing is None and function.result.type_oid == TRIGGER.oid:
             raise FeatureNotSupportedError("trigger functions can only be called as triggers")
+        if firing is None:
+            self._context.functions.must_have(function, EXECUTE)
+        if function.security == "invoker":
+            return self._call(function, call, values, firing, may_commit)
+        with self._context.identity.acting_as(None, function.owner_id):
+            return self._call(function, call, values, firing, False)
+
+    def _has_path_of(self, function: FunctionDesc) -> bool:
+        key = ("path", function.database_id, self._context.info.search_path)
+        return function.search_path == self.nesting.kept(key, lambda st: st.info.path_to_keep(st.catalog))
+
+    def _call(
+        self,
+        function: FunctionDesc,
+        call: RoutineCall,
+        values: Sequence[Any],
+        firing: Firing | None,
+        may_commit: bool,
+    ) -> Any:
         settings = function.settings
-        if function.form and function.search_path != self._context.info.search_path:
-            settings = (*settings, ("search_path", ", ".join(map(quote_identifier, function.search_path))))
+        if function.form and not self._has_path_of(function):
+            path = (
+                *function.search_path,
+                "pg_temp",
+            )  # the caller's tables do not stand in for the function's
+            settings = (*settings, ("search_path", ", ".join(map(quote_identifier, path))))
         with self.nesting.settings(settings) if settings else nullcontext():
             program = self._program(call, firing and firing.trigger)
-            may_commit = may_commit and not settings and function.security == "invoker"
+            may_commit = may_commit and not settings
             frame = Activation(self.nesting, program, may_commit=may_commit)
             if firing is not None:
                 frame.values[1 : 1 + len(values)] = values
@@ -237,6 +261,7 @@ class Routines:
 
         def make(st: Statement) -> Callable[[Any, Sequence[Any], Any], bool]:
             st.info = replace(st.info, search_path=("public",))
+            st.demands.kept_uses = ()
             condition = bind_when(st, firing.table, parse_located(firing.trigger.when or ""))
             return row_condition(Codegen({at: at for at in columns_of(condition)}, 0), (condition,))
 

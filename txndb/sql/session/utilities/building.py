@@ -99,9 +99,10 @@ class Building:
 
     async def _step(self, block: Block) -> bool:
         c, filling = await self._open(block)
-        self._progress.rows_done, done = await c.env.routines.entered(
-            c.x, partial(filling.step, c, self._rows), None
-        )
+        with c.maintaining(filling.table):
+            self._progress.rows_done, done = await c.env.routines.entered(
+                c.x, partial(filling.step, c, self._rows), None
+            )
         return bool(done)
 
     async def _open(self, block: Block) -> tuple[DdlContext, Filling]:

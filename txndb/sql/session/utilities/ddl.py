@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID
 from txndb.sql.exec.aftermath import settle
 from txndb.sql.exec.ddl.context import Outcome
 from txndb.sql.exec.ddl.find import find_table
@@ -16,7 +17,16 @@ from txndb.sql.exec.ddl.spans import split_keys
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
-from txndb.sql.parse.righttree import AlterRole, CreateRole, DropRole, GrantRole
+from txndb.sql.parse.righttree import (
+    AlterRole,
+    ChangeOwned,
+    CreateRole,
+    DefaultPrivileges,
+    DropRole,
+    Grant,
+    GrantRole,
+    Policy,
+)
 from txndb.sql.parse.routinetree import (
     AlterComposite,
     AlterDomain,
@@ -31,6 +41,7 @@ from txndb.sql.parse.routinetree import (
     DropTrigger,
 )
 from txndb.sql.session.api import Result
+from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.routines.ddl import before_truncate, run_with_functions
@@ -75,6 +86,7 @@ async def _ddl_in(
     if outcome.catalog is not None:
         block.set_catalog(outcome.catalog)
         block.garbage += outcome.garbage
+        block.audited += (audit_line(session.context, source.text),)
     if fired is not None:
         await settle(fired)
     return outcome
@@ -104,6 +116,10 @@ OBJECT_STATEMENTS = (
     AlterRole,
     DropRole,
     GrantRole,
+    Grant,
+    DefaultPrivileges,
+    ChangeOwned,
+    Policy,
     CreateAggregate,
     CreateStatistics,
     ChangeStatistics,
@@ -135,14 +151,17 @@ OBJECT_STATEMENTS = (
 """What defines things that are no tables."""
 
 
+def splits(node: ast.Statement) -> list[ast.SplitAt]:
+    return [a for a in node.actions if isinstance(a, ast.SplitAt)] if isinstance(node, ast.AlterTable) else []
+
+
 async def alter(
     session: Session, node: ast.AlterTable, source: Source, p: Any, block: Block | None
 ) -> Result:
     """ALTER TABLE or INDEX; SPLIT AT changes no descriptor, but ranges."""
-    splits = [a for a in node.actions if isinstance(a, ast.SplitAt)]
-    if not splits:
+    if not splits(node):
         return await run_ddl_statement(session, node, source, p, block)
-    if len(splits) != len(node.actions):
+    if len(splits(node)) != len(node.actions):
         raise FeatureNotSupportedError("SPLIT AT cannot be combined with other actions", position=node.pos)
     with reading(session.services, block) as used:
         catalog = await used.noting_catalog()
@@ -159,12 +178,15 @@ async def vacuum(session: Session, node: Any, _s: Source, _p: Any, block: Block 
     with reading(session.services, block) as used:
         catalog = await used.noting_catalog()
         must_know_options("VACUUM" if vacuum else "ANALYZE", node.options, _VACUUM_OPTIONS)
+        may = session.context.info.authority(catalog)
         for target in node.targets:
             table = find_table(catalog, session.context.info, target.table)
+            if not (may.owns(table) or may.acts_for(DATABASE_OWNER_ID)):
+                session.notice("WARNING", "01000", f'skipping "{table.name}": it is another role\'s')
             for name in target.columns:
                 if table.column(name) is None:
                     raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
-    if vacuum and block is None:
+    if vacuum and block is None and may.superuser:
         await collect_garbage(session.services.kv)
     return Result("VACUUM" if vacuum else "ANALYZE")
 

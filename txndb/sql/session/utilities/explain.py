@@ -15,6 +15,7 @@ from txndb.sql.session.api import TEXT_OID, ColumnInfo, Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.kinds import PLANNED
 from txndb.sql.session.planning.source import Source
+from txndb.sql.session.redaction import for_log
 from txndb.sql.session.session import Session
 from txndb.sql.session.statements import TEXT_CHARS
 from txndb.sql.session.utilities.options import must_know_options
@@ -52,6 +53,9 @@ async def explain_statement(
     )
     if traced and not analyzed:
         raise sql_error("22023", "EXPLAIN option TRACE requires ANALYZE")
+    if traced:  # it shows what others do meanwhile
+        async with session.context.looking(block) as catalog:
+            session.context.info.authority(catalog).must_be_superuser("trace a statement")
     if analyzed:
         run = Source(f"EXPLAINED {source.text}", node=inner)
         run.param_types = source.param_types
@@ -89,7 +93,7 @@ async def _timed(
     if not session.transactions.in_block:
         session.guard.hold_off()  # it may have committed, and must not seem to have been cancelled (M7)
     services.statements.traces.append(
-        StatementTrace.of(text[:TEXT_CHARS], whole, await asyncio.shield(collecting))
+        StatementTrace.of(for_log(text[:TEXT_CHARS]), whole, await asyncio.shield(collecting))
     )
     return result, services.statements.traces[-1]
 

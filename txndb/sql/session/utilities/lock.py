@@ -20,6 +20,9 @@ from txndb.encoding.keys import index_prefix, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.families import family_of
+from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.catalog.rights.acls import DELETE, INSERT, SELECT, TRUNCATE, UPDATE
+from txndb.sql.catalog.rights.authority import Authority
 from txndb.sql.parse import ast
 from txndb.sql.plan.scope import Statement
 from txndb.sql.session.api import Result
@@ -65,13 +68,23 @@ def _tables_of(st: Statement, name: ast.Name, node: ast.LockTables) -> Iterator[
     found = st.find_relation(ast.Name(name.parts))
     if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
         raise sql_error("42809", f'cannot lock relation "{found.name}"')
-    if isinstance(found, TableDesc):
-        yield from [found] if name.only else family_of(st.catalog, found)
-    elif isinstance(found, ViewDesc):
-        for used in map(st.catalog.by_id, found.uses):
-            yield from family_of(st.catalog, used) if isinstance(used, TableDesc) else ()
+    if isinstance(found, TableDesc | ViewDesc):
+        yield from _allowed(st, st.demands.user, found, node.mode, only=name.only)
     elif node.mode != "ACCESS SHARE":
         raise FeatureNotSupportedError("system catalogs cannot be locked in this mode", position=name.pos)
+
+
+def _allowed(
+    st: Statement, may: Authority, found: TableDesc | ViewDesc, mode: str, *, only: bool = False
+) -> Iterator[TableDesc]:
+    writing = UPDATE + DELETE + TRUNCATE
+    may.must_have(found, {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}.get(mode, writing))
+    if isinstance(found, TableDesc):
+        yield from [found] if only else family_of(st.catalog, found)
+        return
+    for used in Namespace(st.catalog, found.database_id, found.search_path).objects_in(found.query):
+        if isinstance(used, TableDesc | ViewDesc) and used.id in found.uses:
+            yield from _allowed(st, st.demands.inside(found), used, mode)
 
 
 async def _lock(txn: Txn, table: TableDesc, mode: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any
 
 from txndb.errors import sql_error
@@ -15,6 +16,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries import cursors
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
+from txndb.sql.session.settings import AUTHORIZATION
 
 
 async def prepare(
@@ -51,7 +53,9 @@ async def execute(
             f'wrong number of parameters for prepared statement "{node.name}"',
             detail=f"Expected {len(found.param_types)} parameters but got {len(node.args)}.",
         )
-    values = await session.context.constants(node.args if found.param_types else (), found.param_types)
+    plain = all(isinstance(arg, ast.Literal) for arg in node.args)
+    async with nullcontext() if plain else session.context.looking(block):  # functions ask for rights
+        values = await session.context.constants(node.args if found.param_types else (), found.param_types)
     return await session.run_inner(found.source, values, block)
 
 
@@ -138,6 +142,7 @@ async def discard(session: Session, node: ast.Discard, _s: Source, _p: Any, bloc
         await session.queries.close_cursors()
         session.inbox.wish(("unlisten", "", ""), block)
         await session.context.locks.free_all()
+        session.context.settings.set_for(AUTHORIZATION, None, local=False)
         session.context.settings.reset_all()
         session.transactions.settings_changed()
     if node.target in ("ALL", "TEMP"):

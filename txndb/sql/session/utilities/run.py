@@ -6,11 +6,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, words_of
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
-from txndb.sql.parse.righttree import Grant
 from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
+from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block
 from txndb.sql.session.copy.run import start_copy
 from txndb.sql.session.kinds import runs_alone
@@ -29,9 +30,8 @@ from txndb.sql.session.utilities.control import (
     savepoint,
     set_transaction,
 )
-from txndb.sql.session.utilities.ddl import OBJECT_STATEMENTS, WORDS, alter, run_ddl_statement, vacuum
+from txndb.sql.session.utilities.ddl import OBJECT_STATEMENTS, WORDS, alter, run_ddl_statement, splits, vacuum
 from txndb.sql.session.utilities.explain import explain_columns, explain_statement
-from txndb.sql.session.utilities.grants import grant
 from txndb.sql.session.utilities.lock import lock_tables
 from txndb.sql.session.utilities.named import (
     close,
@@ -74,10 +74,15 @@ class UtilityStatements:
         if writing and block is not None:
             await session.runner.settle(block)
         try:
-            return await handler(session, node, source, params, block)
+            if handler in _FOR_EVERYBODY and not splits(node):
+                return await handler(session, node, source, params, block)
+            return await _as_superuser(handler, session, node, source, params, block)
         except TxndbError as error:
             if error.code in _UNLOCATED.get(type(node), ()) and not getattr(node, "query", None):
                 error.position = 0  # PostgreSQL gives none here
+            located = isinstance(node, ast.CreateTable) and error.message.startswith(_PLACED)
+            if error.code == "42501" and writing and not located:
+                error.position = 0
             if isinstance(node, ast.SetParameter) and error.code == "0A000":
                 error.position = node.pos
             raise
@@ -104,6 +109,21 @@ class UtilityStatements:
                 cursor = session.queries.cursors.get(node.name) or session.queries.portals.get(node.name)
                 return cursor.columns if cursor is not None and not node.move else None
         return None
+
+
+async def _as_superuser(
+    handler: Handler, session: Session, node: ast.Statement, source: Source, params: Any, block: Block | None
+) -> Result:
+    context = session.context
+    if (
+        context.info.role_id != ROOT_ROLE_ID
+    ):  # who needs no catalogue for it: the cluster may be in need of repair
+        async with context.looking(block) as catalog:
+            context.info.authority(catalog).must_be_superuser("run this statement")
+    result = await handler(session, node, source, params, block)
+    if not result.tag.startswith("SHOW"):
+        session.services.statements.log(audit_line(context, source.text))
+    return result
 
 
 async def _copy(session: Session, node: ast.Copy, source: Source, params: Any, block: Block | None) -> Result:
@@ -139,7 +159,6 @@ _HANDLERS: dict[type, Handler] = {
     ast.Deallocate: deallocate,
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
-    Grant: grant,
     BackupStatement: backups.run,
     CallProcedure: run_routine,
     Do: run_routine,
@@ -151,6 +170,13 @@ _HANDLERS: dict[type, Handler] = {
     ast.FetchCursor: fetch,
     ast.CloseCursor: close,
 }
+_FOR_EVERYBODY: set[Handler] = {
+    *(begin, commit, rollback, savepoint, release, rollback_to, set_transaction, set_constraints),
+    *(alter_settings, set_setting, reset_setting, show_setting, show_objects, explain_statement),
+    *(prepare, execute, deallocate, discard, declare, fetch, close, listen, notify),
+    *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, _copy),
+}
+"""They need no right, or ask for theirs. Whatever is not named here is for superusers."""
 _WRITING = (
     ast.AlterSettings,
     ast.CreateTable,
@@ -162,9 +188,10 @@ _WRITING = (
     *OBJECT_STATEMENTS,
 )
 """What may write in the open transaction: its cursors and portals show it as it was."""
+_PLACED = ("permission denied for schema", "permission denied to create temporary")
+"""The refusals of a new table that have the position of its name."""
 _NAMES = frozenset(("42P01", "42809", "42501", "42703", "42701", "3F000"))
 _UNLOCATED: dict[type, frozenset[str]] = {
-    ast.CreateTable: frozenset(("42501",)),
     ast.CreateDomain: frozenset(("42601", "42703", "42704")),
     ast.CreateIndex: _NAMES - {"42703"},
     ast.Reindex: _NAMES,

@@ -36,6 +36,7 @@ from txndb.sql.plan.families import partition_condition
 
 def _table(c: DdlContext, name: ast.Name) -> TableDesc:
     found = find_table(c.catalog, c.info, replace(name, pos=0))
+    c.authority.must_own(found)
     if found.query:
         raise sql_error("42809", f'"{found.name}" is not a table')
     return found

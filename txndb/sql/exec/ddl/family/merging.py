@@ -23,7 +23,9 @@ def handed_column(c: DdlContext, column: ColumnDesc) -> ColumnDesc:
     if isinstance(own, SequenceDesc) and default == next_value_text(own.name):
         name = ".".join(map(quote_identifier, (c.catalog.descriptors[own.schema_id].name, own.name)))
         default = f"nextval({quote_literal(name)}::regclass)"
-    return replace(column, default=default, missing=None, sequence_id=0, identity="", comment="", local=False)
+    return replace(
+        column, default=default, missing=None, sequence_id=0, identity="", comment="", local=False, acl=()
+    )
 
 
 def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:

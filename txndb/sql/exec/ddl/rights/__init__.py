@@ -1,1 +1,1 @@
-"""Statements on roles, owners, rights and policies, and the rights that all other DDL needs."""
+"""Statements on rights and policies."""

@@ -1,0 +1,85 @@
+"""Who a session is: the role that logged in, its session user, and the current user, whose rights count.
+
+SET SESSION AUTHORIZATION and SET ROLE are settings, so that transactions, savepoints and functions undo them as any.
+
+Invariants:
+1. A name in those two settings has passed `permit`, and means the role that it meant then.
+2. Neither changes while something acts as another role.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from txndb.errors import TxndbError, sql_error
+from txndb.sql.catalog.descriptors import RoleDesc, plain_role
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.session.settings import AUTHORIZATION, ROLE, Settings
+
+
+class Identity:
+    """One session's. It keeps the session's `SessionInfo` in step."""
+
+    def __init__(self, login: RoleDesc, functions: CatalogContext, settings: Settings) -> None:
+        self.login = self.session_user = self.outer_user = login
+        self._functions = functions
+        self._settings = settings
+        self._permitted: dict[tuple[str, str], RoleDesc] = {}
+        self._acting: RoleDesc | None = None
+        self._path: list[str] = []
+
+    def permit(self, key: str, value: str | None) -> None:
+        """42501 unless it may give one of `settings.GUARDED` this value."""
+        catalog = self._functions.catalog
+        may = self._functions.info.authority(catalog)
+        if key not in (ROLE, AUTHORIZATION):
+            if not may.superuser:
+                raise sql_error("42501", f'permission denied to set parameter "{key}"')
+            return
+        if self._acting is not None:
+            raise sql_error("42501", f'cannot set parameter "{key}" within security-definer function')
+        if value is None or (key, value) == (ROLE, "none"):
+            return
+        role = catalog.role(value)
+        if role is None:
+            raise sql_error("22023", f'role "{value}" does not exist')
+        if key == ROLE and not may.of(self.session_user.id).is_member(role.id):
+            raise sql_error("42501", f'permission denied to set role "{value}"')
+        if key == AUTHORIZATION and role.id != self.login.id and not may.of(self.login.id).superuser:
+            raise sql_error("42501", f'permission denied to set session authorization "{value}"')
+        self._permitted[key, value] = role
+
+    def take_settings(self) -> None:
+        get = self._settings.get
+        self.session_user = self._permitted.get((AUTHORIZATION, get(AUTHORIZATION)), self.login)
+        self.outer_user = self._permitted.get((ROLE, get(ROLE)), self.session_user)
+        self._path = [part.strip().strip('"') for part in get("search_path").split(",")]
+        self._functions.info.row_security = get("row_security") == "on"
+        self._tell()
+
+    def _tell(self) -> None:
+        info, user = self._functions.info, self._acting or self.outer_user
+        info.user, info.role_id, info.session_role_id = user.name, user.id, self.session_user.id
+        info.rights_key = f"{user.id} {info.session_role_id} {info.row_security}"
+        info.search_along(tuple(user.name if part == "$user" else part for part in self._path if part))
+
+    @contextmanager
+    def acting_as(self, catalog: Catalog | None, role_id: int) -> Iterator[None]:
+        """With another current user: the owner of a function, or of a table that is kept in order."""
+        role = (catalog or self._functions.catalog).for_powers(role_id)
+        outer, self._acting = self._acting, role if isinstance(role, RoleDesc) else plain_role(role_id, "")
+        self._tell()
+        try:
+            yield
+        finally:
+            self._acting = outer
+            self._tell()
+
+    def withhold(self, error: TxndbError) -> None:
+        """Take away a detail that shows what the current user may not read."""
+        if error.shown is not None:
+            may = self._functions.info.authority(self._functions.catalog.noting(None))
+            if not may.may_see(*error.shown):
+                error.detail = ""

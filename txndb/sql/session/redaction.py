@@ -1,0 +1,39 @@
+"""A statement as others may see it. The text may be cut off or no SQL at all, so the tokenizer is of no use."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
+_ESCAPED: Final = r"'(?:[^'\\]++|\\.?)*+'?"
+_PIECE: Final = re.compile(
+    rf"""(?P<hidden>--[^\n\r]*+|/\*|[eE]{_ESCAPED}(?:(?:\s|--[^\n\r]*+)*+{_ESCAPED})*+|(?:'[^']*+'?)++"""
+    rf"""|(?P<tag>\$(?:[{_LETTER}][{_LETTER}0-9]*+)?\$).*?(?:(?P=tag)|\Z)|[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)"""
+    rf"""|"[^"]*+"|\$[0-9]++|[{_LETTER}][{_LETTER}0-9$]*+|\s++|.""",
+    re.DOTALL | re.ASCII,
+)
+_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
+_OF_ROLE: Final = re.compile(r"\b(?:create|alter)[ ?]+(?:role|user|group)\b", re.IGNORECASE)
+_MISQUOTED: Final = re.compile(r"(\bpassword\b)(?! ?(?:\?|null)(?:[ ;]|\Z)).+", re.IGNORECASE)
+
+
+def _end_of_comment(text: str, at: int) -> int:
+    depth = 1
+    for mark in _COMMENT_MARK.finditer(text, at):
+        depth += 1 if mark[0] == "/*" else -1
+        if not depth:
+            return mark.end()
+    return len(text)
+
+
+def for_log(text: str) -> str:
+    """One line without constants, comments and control characters."""
+    pieces, at = [], 0
+    while found := _PIECE.match(text, at):
+        pieces.append("?" if found["hidden"] else found[0])
+        at = _end_of_comment(text, found.end()) if found[0] == "/*" else found.end()
+    line = " ".join("".join(pieces).split())
+    if _OF_ROLE.search(line):
+        line = _MISQUOTED.sub(r"\1 ?", line)
+    return line if line.isprintable() else "".join(c if c.isprintable() else "?" for c in line)
