@@ -1,23 +1,27 @@
-"""What TLS costs: `python -m bench.tls [PAIRS]`, on Linux.
+"""What TLS costs: `python -m bench.tls [PAIRS] [--together]`, on Linux.
 
-A plain and a secured cluster of three nodes take the demo's transfers in short turns, so that whatever else the
-machine does hits both. Processor time is that of nodes and clients together.
+A plain and a secured cluster of three nodes take the demo's transfers in turns; `--together` at the same time, so
+that whatever else a busy machine does hits both. Clusters are new for each pair, since it matters where leaders settle.
+Processor time is that of nodes and clients together.
 """
 
 import asyncio
 import os
-import sys
 import tempfile
 import time
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import Manager
 from pathlib import Path
 from statistics import quantiles
+from threading import Barrier
 
-import txndb
+import click
+
 from txndb.tools.demo import Demo
 from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
-TURN_S = 4.0
+TURN_S = 10.0
 
 
 def processor_s(cluster: LocalCluster) -> float:
@@ -27,24 +31,34 @@ def processor_s(cluster: LocalCluster) -> float:
     return time.process_time() + sum(int(one[11]) + int(one[12]) for one in stats) / os.sysconf("SC_CLK_TCK")
 
 
-def turn(cluster: LocalCluster) -> tuple[float, float]:
+def turn(secured: bool, start: Barrier) -> tuple[float, float]:
     """Transfers a second, and milliseconds of processor time for each."""
     spent: list[float] = []
-    result = asyncio.run(Demo(cluster, TURN_S, kill=False).run(lambda _: spent.append(processor_s(cluster))))
+    with (
+        tempfile.TemporaryDirectory() as home,
+        LocalCluster(Path(home), 3, keyring=Keyring(Path(home)) if secured else None) as cluster,
+    ):
+        wait_replicated(cluster.nodes)
+        start.wait(120)
+        result = asyncio.run(
+            Demo(cluster, TURN_S, kill=False).run(lambda _: spent.append(processor_s(cluster)))
+        )
+        for node in cluster.nodes:
+            node.kill()
     assert result.ok, result
-    with txndb.connect(cluster.nodes[0].url) as conn:
-        conn.execute("DROP TABLE accounts, transfers")
     return result.tps, 1000 * (spent[-1] - spent[0]) / result.transfers
 
 
-def main(home: Path, pairs: int) -> None:
-    with (
-        LocalCluster(home / "plain", 3) as plain,
-        LocalCluster(home / "tls", 3, keyring=Keyring(home)) as tls,
-    ):
-        wait_replicated(plain.nodes)
-        wait_replicated(tls.nodes)
-        turns = [{one: turn(one) for one in ((plain, tls) if n % 2 else (tls, plain))} for n in range(pairs)]
+@click.command()
+@click.argument("pairs", default=10, type=click.IntRange(2))
+@click.option("--together", is_flag=True)
+def main(pairs: int, together: bool) -> None:
+    plain, tls, turns = False, True, []
+    with Manager() as manager, ProcessPoolExecutor(1 + together) as pool:
+        start = manager.Barrier(1 + together)
+        for number in range(pairs):
+            order = (plain, tls) if number % 2 else (tls, plain)
+            turns.append(dict(zip(order, pool.map(turn, order, (start, start)), strict=True)))
     for at, name in enumerate(("transfers/s", "processor ms/transfer")):
         rows = [(pair[plain][at], pair[tls][at], pair[tls][at] / pair[plain][at]) for pair in turns]
         for label, values in zip(("plain", "secured", "ratio"), zip(*rows, strict=True), strict=True):
@@ -53,5 +67,4 @@ def main(home: Path, pairs: int) -> None:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as directory:
-        main(Path(directory), int(sys.argv[1]) if sys.argv[1:] else 12)
+    main()

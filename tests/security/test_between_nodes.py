@@ -1,20 +1,21 @@
 """Frames and calls are taken from nodes of the cluster's authority, and from nobody else."""
 
 import asyncio
-import json
-import subprocess
 import sys
 from contextlib import asynccontextmanager
 
 import pytest
 
 from tests.server.recorder import Recorder
+from txndb.client import connect
 from txndb.errors import UnavailableError
 from txndb.server.access.certificates import Mutual
 from txndb.server.peers.rpc import RpcClient
 from txndb.server.peers.transport import ServerTransport
 from txndb.tls.authority import new_authority, new_client, new_node
+from txndb.tools.demo import replicas_agree
 from txndb.tools.keyring import Keyring
+from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 
 class Heard(Recorder):
@@ -82,6 +83,15 @@ def test_calls_pass_through_the_port_and_not_round_it(tmp_path):
 
 
 @pytest.mark.process
-def test_the_secured_demo_survives_its_leader():
-    demo = [sys.executable, "-m", "txndb.server", "demo", "--secure", "--seconds=1.5", "--json"]
-    assert json.loads(subprocess.check_output(demo, timeout=120))["ok"]
+def test_a_secured_cluster_survives_its_leader(tmp_path):
+    with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path)) as cluster:
+        first, second, _ = cluster.nodes
+        wait_replicated(cluster.nodes)
+        first.kill()
+        with connect(second.url, autocommit=True) as conn:
+            conn.execute("CREATE USER ann PASSWORD 'sesame'")
+        cluster.restart(first)
+        connect(first.url, user="ann", password="sesame").close()
+        assert asyncio.run(replicas_agree(cluster.nodes))
+        for node in cluster.nodes:
+            node.kill()

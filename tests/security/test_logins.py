@@ -7,21 +7,24 @@ import socket
 import ssl
 import subprocess
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import psycopg
 import pytest
 import sqlalchemy
 from click.testing import CliRunner
-from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 
 from tests.security.conftest import RULES
 from txndb import aio, client
 from txndb.cluster.members.addresses import parse_address
 from txndb.pgwire import frontend
 from txndb.shell.cli import main
-from txndb.tls.authority import files_of, new_node, save
-from txndb.tls.files import Identity
+from txndb.tls.authority import files_of, new_client, new_node, save
+from txndb.tls.files import Identity, read_certificates
 
 pytestmark = pytest.mark.process
 drivers = pytest.mark.parametrize("driver", [client, psycopg], ids=["own", "psycopg"])
@@ -90,6 +93,26 @@ def test_the_driver_refuses_servers_it_cannot_trust(secured, postgres_url):
         who(secured.url(sslrootcert=secured.certs / "missing"))
     with pytest.raises(client.OperationalError, match="has no TLS"):
         who(f"{postgres_url}?sslmode=require")
+
+
+def test_the_driver_follows_its_files(secured, tmp_path):
+    authority = secured.node.keyring.authority
+    url = secured.url("carol", "", tmp_path / "own", sslpassword="lock", sslcrl=tmp_path / "crl")
+    now, day = datetime.now(UTC), timedelta(1)
+    revoked = x509.CertificateRevocationListBuilder(authority.chain[0].subject, now - day, now + day)
+    save(tmp_path, {"crl": revoked.sign(authority.key, SHA256()).public_bytes(Encoding.PEM)})
+    save(tmp_path, files_of(new_client(authority, "carol", -0.5), "own"))
+    with pytest.raises(client.OperationalError, match="expired"):
+        who(url)
+    renewed = new_client(authority, "carol", 1)
+    locked = renewed.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"lock"))
+    save(tmp_path, files_of(renewed, "own") | {"own.key": locked})
+    assert who(url) == "carol"
+    serial = read_certificates(secured.certs / "node.crt")[0].serial_number
+    revoked = revoked.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now - day).build())
+    save(tmp_path, {"crl": revoked.sign(authority.key, SHA256()).public_bytes(Encoding.PEM)})
+    with pytest.raises(client.OperationalError, match="revoked"):
+        who(url)
 
 
 def test_passwords_are_normalised_as_by_libpq(secured):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import ssl
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from txndb.client.errors import InterfaceError
-from txndb.tls.text import FileError
+from txndb.tls.text import FileError, stamp
 from txndb.tls.tunnel import POSTGRESQL, Tunnel, reason_of
 
 _ATTEMPTS: Final = {"disable": (False,), "allow": (False, True), "prefer": (True, False)}
@@ -55,17 +56,16 @@ class Protection(msgspec.Struct, frozen=True):
         return _ATTEMPTS.get(self.sslmode, (True,))
 
     def tunnel(self, host: str) -> Tunnel:
-        """Files are read for each connection, so a pool takes up renewed ones."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = self.sslmode == "verify-full"
-        context.set_alpn_protocols([POSTGRESQL])
-        if self.ssl_min_protocol_version == "TLSv1.3":
-            context.minimum_version = ssl.TLSVersion.TLSv1_3
-        if self.ssl_max_protocol_version == "TLSv1.2":
-            context.maximum_version = ssl.TLSVersion.TLSv1_2
+        """Files are read anew when they have changed, so a pool takes up renewed ones."""
+        files = (
+            (self.sslrootcert, "root.crt"),
+            (self.sslcrl, "root.crl"),
+            (self.sslcert, "postgresql.crt"),
+            (self.sslkey, "postgresql.key"),
+        )
         try:
-            self._trust(context)
-            self._identify(context)
+            stamps = tuple(stamp(path) for file in files if (path := _file(*file)))
+            context = self.new_context() if self.sslcrldir else _kept_context(self, stamps)
             return Tunnel(context, host if context.check_hostname or self.sslsni != "0" else None)
         except (FileError, ValueError) as error:
             raise InterfaceError(str(error), sqlstate="08001") from None
@@ -73,6 +73,18 @@ class Protection(msgspec.Struct, frozen=True):
             raise InterfaceError(
                 f"cannot use sslcert or sslcrl: {reason_of(error)}", sqlstate="08001"
             ) from None
+
+    def new_context(self) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = self.sslmode == "verify-full"
+        context.set_alpn_protocols([POSTGRESQL])
+        if self.ssl_min_protocol_version == "TLSv1.3":
+            context.minimum_version = ssl.TLSVersion.TLSv1_3
+        if self.ssl_max_protocol_version == "TLSv1.2":
+            context.maximum_version = ssl.TLSVersion.TLSv1_2
+        self._trust(context)
+        self._identify(context)
+        return context
 
     def _trust(self, context: ssl.SSLContext) -> None:
         from txndb.tls.files import as_pem, read_certificates  # slow to import, and needless without TLS
@@ -97,6 +109,12 @@ class Protection(msgspec.Struct, frozen=True):
             if key is None:
                 raise FileError(f"the certificate {own} needs sslkey")
             Identity.read(own, key, self.sslpassword).show_in(context)
+
+
+@lru_cache(16)
+def _kept_context(protection: Protection, stamps: object) -> ssl.SSLContext:
+    """Making one costs as much as the handshake."""
+    return protection.new_context()
 
 
 def _file(given: str, usual: str) -> Path | None:

@@ -26,6 +26,15 @@ def read_bytes(path: Path, *, secret: bool = False) -> bytes:
         raise FileError(f"cannot read {path}: {error.strerror}") from None
 
 
+def stamp(path: Path) -> tuple[int, ...]:
+    """Changes when the file does."""
+    try:
+        facts = path.stat()
+    except OSError:
+        return ()
+    return facts.st_ino, facts.st_ctime_ns, facts.st_size
+
+
 def as_text(data: bytes, path: Path) -> str:
     wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = data.decode("utf-16" if wide else "utf-8-sig", "replace")

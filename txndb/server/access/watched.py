@@ -7,19 +7,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
-from txndb.tls.text import FileError
+from txndb.tls.text import FileError, stamp
 
 T = TypeVar("T")
 RETRY_S: Final = 1.0
 """Files that failed may become good without a change: a certificate's time comes."""
-
-
-def _stamp(path: Path) -> object:
-    try:
-        facts = path.stat()
-    except OSError:
-        return None
-    return facts.st_ino, facts.st_ctime_ns, facts.st_size
 
 
 class Watched(Generic[T]):
@@ -32,13 +24,13 @@ class Watched(Generic[T]):
         self._paths = paths
         self._make = make
         self._event = event
-        self._stamps = [_stamp(path) for path in paths]
+        self._stamps = [stamp(path) for path in paths]
         self._value = make()
         self._complaint = ""
         self._retry_s = 0.0
 
     def now(self) -> T:
-        stamps = [_stamp(path) for path in self._paths]
+        stamps = [stamp(path) for path in self._paths]
         if stamps != self._stamps or (self._complaint and time.monotonic() > self._retry_s):
             self._stamps = stamps
             try:
