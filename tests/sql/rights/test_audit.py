@@ -5,6 +5,7 @@ import pytest
 from tests.sql.harness import Database, error_of, outcome, run_async
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.session.redaction import for_log
+from txndb.sql.session.statements import KINDS_MAX, Statements
 
 
 @pytest.mark.parametrize(
@@ -26,6 +27,15 @@ def test_no_spelling_shows_a_password(rest):
     line = for_log(f"CREATE USER u {rest}")
     assert "secret" not in line
     assert line.startswith("CREATE USER u") and line.endswith("PASSWORD ?")
+
+
+def test_texts_that_differ_by_constants_are_counted_together():
+    statements = Statements(slow_us=9)
+    for number in range(2 * KINDS_MAX):
+        statements.count(f"SET my.tenant = {number}", None, 1, False)
+    assert {text: one.calls for text, one in statements.by_text.items()} == {
+        "SET my.tenant = ?": 2 * KINDS_MAX
+    }
 
 
 def test_changes_are_logged_when_they_commit():

@@ -38,6 +38,23 @@ def test_roles_of_released_stores_keep_all_rights():
     assert (role.superuser, role.login, role.verifier) == (True, True, "")
 
 
+def test_older_members_meet_no_roles_rights_or_policies():
+    async def work():
+        db = Database()
+        db.kv.version_in_use = 2
+        root = await db.session()
+        await root.execute("CREATE TABLE t (k int)")
+        for sql in (
+            "CREATE ROLE a",
+            "ALTER ROLE postgres NOSUPERUSER",
+            "REVOKE ALL ON t FROM PUBLIC",
+            "CREATE POLICY p ON t",
+        ):
+            assert (await error_of(root, sql)).code == "0A000"
+
+    run_async(work())
+
+
 def test_a_login_follows_its_role():
     async def work():
         db = Database()

@@ -167,6 +167,17 @@ def test_details_show_only_what_may_be_read(root, keeper, ann):
     assert error(ann, "UPDATE t SET k = 2").message_detail is None
 
 
+@pytest.mark.parametrize("hidden", [False, True])
+def test_a_conflict_names_no_hidden_key(keeper, ann, hidden):
+    if hidden:
+        keeper.execute(HIDE.format("true"))
+    keeper.execute("BEGIN; SELECT FROM t WHERE k = 1")
+    ann.execute("BEGIN; UPDATE t SET v = '' WHERE k = 2")
+    keeper.execute("UPDATE t SET v = '' WHERE k = 2; COMMIT")
+    lost = error(ann, "COMMIT")
+    assert (lost.sqlstate, "(k)=(2)" in lost.message_detail) == ("40001", not hidden)
+
+
 def test_a_namesake_of_ones_own_gives_no_right(keeper, ann):
     keeper.execute(
         "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN new; END';"
