@@ -7,8 +7,10 @@ from typing import Final
 
 _LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
 _ESCAPED: Final = r"'(?:[^'\\]++|\\.?)*+'?"
+_NEXT_LINE: Final = r"[ \t\f\v]*+(?:--[^\n\r]*+)?[\n\r](?:\s++|--[^\n\r]*+)*"
+"""Between the parts of a string that is continued."""
 _PIECE: Final = re.compile(
-    rf"""(?P<hidden>--[^\n\r]*+|/\*|[eE]{_ESCAPED}(?:(?:\s|--[^\n\r]*+)*+{_ESCAPED})*+|(?:'[^']*+'?)++"""
+    rf"""(?P<hidden>--[^\n\r]*+|/\*|[eE]{_ESCAPED}(?:(?:{_NEXT_LINE})?{_ESCAPED})*|(?:'[^']*+'?)++"""
     rf"""|(?P<tag>\$(?:[{_LETTER}][{_LETTER}0-9]*+)?\$).*?(?:(?P=tag)|\Z)|[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)"""
     rf"""|"[^"]*+"|\$[0-9]++|[{_LETTER}][{_LETTER}0-9$]*+|\s++|.""",
     re.DOTALL | re.ASCII,
