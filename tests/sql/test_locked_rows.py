@@ -63,3 +63,13 @@ def test_nowait_refuses_what_is_locked_and_finds_own_changes(jobs) -> None:
     assert error.value.sqlstate == "55P03"
     b.rollback()
     assert rows(b, "SELECT id FROM jobs WHERE id = 2 FOR UPDATE NOWAIT") == [2]
+
+
+@pytest.mark.parametrize("item", ["ready", "(TABLE jobs)"])
+def test_of_names_a_view_or_subquery(jobs, item) -> None:
+    a, b = jobs
+    with a.cursor() as cursor:
+        cursor.execute("CREATE VIEW ready AS TABLE jobs")
+    a.commit()
+    assert rows(a, f"SELECT id FROM {item} x WHERE id = 1 FOR UPDATE OF x") == [1]
+    assert rows(b, f"SELECT id FROM {item} x WHERE id < 3 FOR UPDATE OF x SKIP LOCKED") == [2]

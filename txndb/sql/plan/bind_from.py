@@ -74,6 +74,12 @@ def bind_from(binder: QueryBinder, items: tuple[ast.FromItem, ...], scope: Scope
 
 def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
     """Bind one FROM item, adding its names to `scope`; `lateral` is the scope its expressions may look into."""
+    plan = _item(binder, item, scope, lateral)
+    scope.plans = dict.fromkeys(scope.tables, plan) | scope.plans
+    return plan
+
+
+def _item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
     match item:
         case ast.TableRef():
             plan = _table(binder, item, scope)

@@ -459,8 +459,10 @@ class SelectBinder:
         return plan, lowered, [transform(expr, replace) for expr in exprs]
 
     def _lock(self, plan: Logical) -> Logical:
-        names: set[str] = set()
+        scans: set[int] = set()
         for locking in self.query.locking:
+            if not locking.of:
+                scans.update(_scans_in(plan))
             for name in locking.of:
                 if not self.scope.has_table(name.name):
                     raise sql_error(
@@ -468,25 +470,23 @@ class SelectBinder:
                         f'relation "{name}" in FOR {locking.strength} clause not found in FROM clause',
                         position=name.pos,
                     )
-                names.add(name.name)
+                scans.update(_scans_in(self.scope.plans[name.name]))
         exclusive = any("UPDATE" in item.strength for item in self.query.locking)
 
         waits = {locking.wait for locking in self.query.locking}
         if waits != {"BLOCK"}:
             self.nowait = "NOWAIT" in waits
-            self.claims = tuple(_claims(plan, names))
+            self.claims = tuple(_claims(plan, scans))
             keys = [column for _, columns in self.claims for column in columns]
             plan = _with_keys(plan, keys)
             if not set(keys) <= set(plan.columns):
                 raise sql_error("0A000", "rows that are grouped or combined cannot be locked")
 
         def lock(node: Logical) -> Logical:
-            if isinstance(node, Scan) and (not names or node.alias in names):
+            if isinstance(node, Scan) and node.columns[0].id in scans:
                 if waits == {"BLOCK"}:
                     node = msgspec.structs.replace(node, lock=2 if exclusive else 1)
                 return lockable(self.queries, node)
-            if isinstance(node, Apply) and not node.kind.startswith("lateral"):  # its subquery is only read
-                return node.with_inputs((lock(node.input), node.subplan))
             return node.with_inputs(tuple(map(lock, node.inputs())))
 
         return lock(plan)
@@ -666,22 +666,22 @@ class SelectBinder:
         return tuple(on)
 
 
-def _claims(plan: Logical, names: set[str]) -> Iterator[tuple[TableDesc, tuple[Col, ...]]]:
+def _claims(plan: Logical, scans: set[int]) -> Iterator[tuple[TableDesc, tuple[Col, ...]]]:
     """The stored tables of a FROM clause, each with its primary key's columns."""
     if isinstance(plan, Scan):
-        if not names or plan.alias in names:
+        if plan.columns[0].id in scans:
             columns = dict(zip((c.position for c in plan.table.columns), plan.columns, strict=True))
             key = tuple(columns[position] for position in plan.table.primary.columns)
             yield plan.table, key if plan.members is None else plan.columns[-2:]
         return
     if isinstance(plan, Join) and plan.kind != "INNER":
         inner = {"LEFT": (plan.left,), "RIGHT": (plan.right,)}.get(plan.kind, ())
-        if len(list(_claims_below(plan, names))) > len([c for part in inner for c in _claims(part, names)]):
+        if len(list(_claims_below(plan, scans))) > len([c for part in inner for c in _claims(part, scans)]):
             raise sql_error("0A000", "FOR UPDATE cannot be applied to the nullable side of an outer join")
         plan = inner[0] if inner else plan
-        yield from _claims(plan, names) if inner else ()
+        yield from _claims(plan, scans) if inner else ()
         return
-    yield from _claims_below(plan, names)
+    yield from _claims_below(plan, scans)
 
 
 def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
@@ -695,10 +695,18 @@ def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
     return Project((*plan.columns, *more), plan.input, (*plan.exprs, *more))
 
 
-def _claims_below(plan: Logical, names: set[str]) -> Iterator[tuple[TableDesc, tuple[Col, ...]]]:
+def _claims_below(plan: Logical, scans: set[int]) -> Iterator[tuple[TableDesc, tuple[Col, ...]]]:
+    for child in plan.inputs():
+        yield from _claims(child, scans)
+
+
+def _scans_in(plan: Logical) -> Iterator[int]:
+    """Those that a locking clause reaches, by their first columns: a subquery in an expression is only read."""
+    if isinstance(plan, Scan):
+        yield plan.columns[0].id
     in_expression = isinstance(plan, Apply) and not plan.kind.startswith("lateral")
     for child in plan.inputs()[: 1 if in_expression else None]:
-        yield from _claims(child, names)
+        yield from _scans_in(child)
 
 
 def _volatile_outputs(cols: list[Col], exprs: list[Bound], compared: list[Bound]) -> set[int]:

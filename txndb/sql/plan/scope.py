@@ -272,6 +272,8 @@ class Scope:
         """By table of FROM: the schema that may qualify it, "" for one with an alias."""
         self.columns: list[ScopeColumn] = []
         self.tables: list[str] = []
+        self.plans: dict[str, Logical] = {}
+        """By table of FROM: its rows."""
         self.marks: dict[str, Col] = {}
         """By table: a column of it that is never NULL, and has no name."""
         self.outer: dict[int, tuple[Col, int]] = {}
@@ -316,6 +318,7 @@ class Scope:
             if table and table in self.tables:
                 raise sql_error("42712", f'table name "{table}" specified more than once')
         self.tables += other.tables
+        self.plans |= other.plans
         self.marks |= other.marks
         self.schemas |= other.schemas
         self.columns += other.columns
