@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
@@ -170,7 +171,7 @@ class _Pipe:
         self._held_bytes = 0
         self._timers: list[asyncio.TimerHandle] = []
         self._dead: asyncio.TimerHandle | None = None
-        self._late = 0
+        self._late: deque[bytes] = deque()
         self._ended = False
         proxy.keep(self)
 
@@ -178,13 +179,13 @@ class _Pipe:
         """Bytes came from the source."""
         delay_s = self._proxy.delay_of(self.link)
         if delay_s or self._late:
-            self._late += 1
-            self._timers.append(asyncio.get_running_loop().call_later(delay_s, self._arrive, data))
+            self._late.append(data)
+            self._timers.append(asyncio.get_running_loop().call_later(delay_s, self._arrive))
         else:
             self._pass(data)
 
-    def _arrive(self, data: bytes) -> None:
-        self._late -= 1
+    def _arrive(self) -> None:
+        data = self._late.popleft()  # the oldest: timers overtake each other when a delay gets shorter
         self._timers = [timer for timer in self._timers if timer.when() > asyncio.get_running_loop().time()]
         self._pass(data)
 
