@@ -87,9 +87,10 @@ def test_a_secured_cluster_survives_its_leader(tmp_path):
     with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path)) as cluster:
         first, second, _ = cluster.nodes
         wait_replicated(cluster.nodes)
-        first.kill()
         with connect(second.url, autocommit=True) as conn:
-            conn.execute("CREATE USER ann PASSWORD 'sesame'")
+            conn.execute("CREATE USER ann PASSWORD 'sesame'; CREATE TABLE t (k int)")
+            first.kill()
+            conn.execute("INSERT INTO t VALUES (1)")
         cluster.restart(first)
         connect(first.url, user="ann", password="sesame").close()
         assert asyncio.run(replicas_agree(cluster.nodes))

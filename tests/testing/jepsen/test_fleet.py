@@ -109,7 +109,7 @@ class Gateways:
 def test_a_commit_without_a_definite_answer_is_in_doubt(
     monkeypatch: pytest.MonkeyPatch, error: Error, counted: list[str]
 ) -> None:
-    async def open_it(*_: object) -> WireConnection:
+    async def open_it(*_: object, **__: object) -> WireConnection:
         return WireConnection(3, cast(Any, Speechless(error)), 1.0)
 
     monkeypatch.setattr(WireConnection, "open", open_it)

@@ -47,7 +47,8 @@ class Entrance:
         self._gate = gate
         self._certificates = certificates
         self._host = host_of(transport)
-        self._in_process = transport.get_extra_info("socket").family == socket.AF_UNIX
+        sock = transport.get_extra_info("socket")  # a simulated connection has none
+        self._in_process = sock is not None and sock.family == socket.AF_UNIX
         self._tunnel: Tunnel | None = None
         self._end_point: bytes | None = None
         if certificates is not None:
