@@ -54,6 +54,9 @@ class Transport(Protocol):
     def set_address(self, node: NodeId, address: str) -> None:
         """Tell where a member listens ("host:port"); the transport keeps one connection to it."""
 
+    def forget(self, node: NodeId) -> None:
+        """A member is gone for good: it is not dialled any more."""
+
     def reachable_us(self, node: NodeId) -> int:
         """For how long the connection to a peer has stood, if its machine acknowledges what is sent, however busy
         its process is; else 0."""

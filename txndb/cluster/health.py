@@ -13,8 +13,8 @@ from typing import Final
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
 from txndb.ids import NodeId
-from txndb.limits import REPLICATION_FACTOR
-from txndb.ranges.descriptor import RangeDescriptor
+from txndb.raft import quorum
+from txndb.ranges.descriptor import RangeDescriptor, node_of
 
 LOOK_S: Final = 1.0
 SILENCE_US: Final = 5_000_000
@@ -54,13 +54,20 @@ class Health:
 
     def ranges(self) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
         """Those without a quorum, and all that are short of replicas."""
-        present, wanted = self.present(), min(REPLICATION_FACTOR, len(self._node.all_members()))
-        counted = [
-            (one, len(present.intersection(one.nodes()))) for one in self._node.sender.cache.descriptors()
-        ]
-        return [one for one, n in counted if 2 * n <= len(one.replicas)], [
-            one for one, n in counted if n < wanted
-        ]
+        present, policy, members = self.present(), self._node.policy, len(self._node.all_members())
+        stopped, short = [], []
+        judged: dict[object, tuple[bool, int]] = {}
+        for one in self._node.sender.cache.descriptors():
+            voters = (one.replicas, one.outgoing)
+            if voters not in judged:
+                has_quorum = quorum.holds(one.config, lambda voter: node_of(voter) in present)
+                judged[voters] = has_quorum, len(present.intersection(one.nodes()))
+            has_quorum, count = judged[voters]
+            if not has_quorum:
+                stopped.append(one)
+            if count < members and count < policy.zone_at(one.start).num_replicas:
+                short.append(one)
+        return stopped, short
 
     def why_not_serving(self) -> str:
         """Empty if it can. A table's range without a quorum is no reason: no other node would do better."""

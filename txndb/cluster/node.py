@@ -32,13 +32,16 @@ from txndb.cluster.identity import Identity, load_identity, load_members, member
 from txndb.cluster.members import claim, joining, version, whereabouts
 from txndb.cluster.members.claim import must_be_alone
 from txndb.cluster.members.joining import JOIN_PAUSE_S
-from txndb.cluster.members.membership import Membership
+from txndb.cluster.members.membership import Membership, decommissioned
 from txndb.cluster.members.version import ClusterVersion
+from txndb.cluster.nearby import NearbyReads
 from txndb.cluster.options import NodeOptions
+from txndb.cluster.placement.placement import Placement
+from txndb.cluster.policy import Policy, Stage
 from txndb.cluster.replicas.opening import open_log, reconcile_store
-from txndb.cluster.replicas.snapshots import SnapshotSender, receive
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.sqlnode import SqlNode
+from txndb.cluster.wire import questions
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import (
     AliveQuery,
@@ -50,7 +53,9 @@ from txndb.cluster.wire.messages import (
     Members,
     Notified,
     NotifyAgain,
+    PolicyNews,
     RaftEnvelope,
+    Report,
     SessionMessage,
     WoundNotice,
     decode_frame,
@@ -104,12 +109,17 @@ class Node:
         self.introduced: dict[NodeId, None] = {}
         self._admitted = False
         self.transactions: dict[bytes, Attempt] = {}
+        self.questions = questions.Questions(self)
+        self.placement = Placement(self, self._on_policy)
+        self._refused = self.placement.keeper.refused()
+        self.retired = asyncio.Event()
+        """Set when the node is decommissioned: whoever runs it stops it, gracefully."""
+        self.nearby = NearbyReads(self)
         self.sql = SqlNode(self)
         self.compile_program: ProgramCompiler = self.sql.compile_program
-        self.upkeep = Upkeep(self)
+        self.upkeep = Upkeep(self, self.placement)
         self.growth = self.upkeep.growth
         self.health = Health(self, self.upkeep.heard_us)
-        self.snapshots = SnapshotSender(self)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._counter = 0
@@ -117,7 +127,7 @@ class Node:
         self._draining = False
         self.address = ""
         """Where peers reach it."""
-        self.locality = ",".join(f"{key}={value}" for key, value in sorted(options.locality.items()))
+        self.locality = ",".join(f"{key}={value}" for key, value in options.locality.items())
 
     @property
     def store(self) -> Store:
@@ -125,6 +135,11 @@ class Node:
         if self._store is None:
             raise UnavailableError("the node has not started yet")
         return self._store
+
+    @property
+    def policy(self) -> Policy:
+        """What operators have decided, as far as known here."""
+        return self.placement.keeper.policy
 
     # -- life ----------------------------------------------------------------------------------------------
 
@@ -137,6 +152,9 @@ class Node:
         node = cls(body, options or NodeOptions())
         identity = load_identity(node.engine, node.version.spoken)
         if identity is not None:
+            if node.policy.stage(identity.node) >= Stage.STOPPING:
+                node.engine.close()
+                raise decommissioned(identity.node)
             members = load_members(node.engine)
             await must_be_alone(body, identity, members)
             await node._take_identity(whereabouts.with_host(identity, members), fresh=False)
@@ -206,7 +224,8 @@ class Node:
         elif newborn:
             await self._become_somebody(join)
         for member in load_members(self.engine):
-            self.membership.members[member.node] = member
+            if self.policy.stage(member.node) is not Stage.DECOMMISSIONED:
+                self.membership.members[member.node] = member
         self.body.transport.start(self.node, self.incarnation, self.cluster_id, self)
         self.upkeep.start()
         self.spawn(self.health.watch(), "health")
@@ -233,6 +252,7 @@ class Node:
             await whereabouts.find_out(self, join)
             if join:
                 self.spawn(joining.announce(self, join), "announce")
+        self.placement.on_news()
         await self.upkeep.compare_clocks()
         await self._until_serving()
         await self.sql.start()
@@ -293,6 +313,8 @@ class Node:
         trusted: a machine's may be synchronised some time after its start."""
         key, answer = b"\x08", None
         while not isinstance(answer, api.Description):  # any other answer has corrected the route
+            if self.retired.is_set():
+                raise decommissioned(self.node)
             with suppress(UnavailableError):
                 answer = await self.sender.send(key, api.Describe(key), self.sender.deadline_us())
         while not self.clock.within_bound():  # noqa: ASYNC110 - the kernel tells nobody
@@ -301,9 +323,28 @@ class Node:
     async def drain(self) -> None:
         """Give the catalogue lease up and hand every range's to another live replica (a graceful stop); bounded, best
         effort."""
-        self._draining = True
+        self._draining = self.placement.roster.stopping = True
+        self.placement.on_news()
         await self.sql.leases.give_up()
         await self.upkeep.hand_over_leases()
+
+    def retire(self) -> None:
+        if not self.retired.is_set():
+            self.body.event("this node is decommissioned")
+            self.retired.set()
+
+    def _on_policy(self) -> None:
+        self._refused = self.placement.keeper.refused()
+        if self.policy.stage(self.node) >= Stage.STOPPING:
+            self.retire()
+        for gone in self._refused:
+            if gone != self.node and gone in self.membership.members:
+                self.body.transport.forget(gone)
+                self.on_peer_down(gone)
+                if self.policy.stage(gone) is Stage.DECOMMISSIONED:
+                    del self.membership.members[gone]
+                    self.on_members([])
+        self.growth.on_policy()
 
     async def close(self) -> None:
         """Stop all work; the log is attested, the engine synced and closed."""
@@ -311,7 +352,6 @@ class Node:
             return
         self._closed = True
         self.upkeep.stop()
-        self.snapshots.stop()
         for task in list(self._tasks):
             task.cancel()
         while self._tasks:
@@ -356,8 +396,8 @@ class Node:
         return Transaction(self, age)
 
     def snapshot(self, at: Timestamp | None = None) -> Snapshot:
-        """A lock-free view."""
-        return SnapshotReads(self, at)
+        """A lock-free view. One of a given time is read from the nearest replicas that can answer."""
+        return SnapshotReads(self, at, None if at is None else self.nearby.send)
 
     @property
     def version_in_use(self) -> int:
@@ -401,6 +441,8 @@ class Node:
 
     def ask_descriptors(self) -> None:
         """Ask every member within reach."""
+        for descriptor in self.store.descriptors():
+            self.cache.insert(descriptor)
         for peer in self.live_peers:
             self.send(peer, Descriptors([]))
 
@@ -423,17 +465,26 @@ class Node:
     def on_serving(self, replica: Replica) -> None:
         if replica.state is not None:
             self.cache.insert(replica.state.descriptor, replica.replica_id)
-        self.upkeep.on_serving(replica)
+            self.upkeep.index.publish(replica.state.descriptor)  # the leader before may not have come to it
 
     def on_descriptor(self, descriptor: RangeDescriptor) -> None:
         self.cache.insert(descriptor)
-        self.upkeep.on_descriptor(descriptor)
+        self.placement.on_news()
+        slot = self.store.slots.get(descriptor.range_id)
+        if slot is not None and slot.replica.leaseholder is not None:
+            self.upkeep.index.publish(descriptor)
+
+    def on_checksum(self, replica: Replica, effect: Effect) -> None:
+        self.placement.consistency.on_command(replica, effect)
+
+    def on_superseded(self, range_id: RangeId) -> None:
+        self.placement.strays.suspect(range_id)
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:
         self.upkeep.garbage.on_collected(replica, effect)
 
     def start_snapshot(self, replica: Replica, to: ReplicaId) -> None:
-        self.snapshots.start(replica, to)
+        self.placement.sender.start(replica, to)
 
     # -- what the clock bound needs (`BoundNode`) ----------------------------------------------------------
 
@@ -446,15 +497,7 @@ class Node:
     async def remember(self, identity: Identity) -> None:
         self._identity = identity
         save_identity(self.engine, identity)
-        await self._sync()
-
-    async def _sync(self) -> None:
-        """Make all that was written durable. A failure is the end of this node (P1), not an answer to whoever called:
-        it would take that for its own."""
-        try:
-            await self.body.engine_io.run(self.engine.sync)
-        except TxndbError as error:
-            self.body.fatal(error)
+        await self.store.sync()
 
     def all_members(self) -> list[Member]:
         return self.membership.snapshot()
@@ -471,7 +514,7 @@ class Node:
     def on_members(self, members: list[Member]) -> None:
         for member in members:
             # Who is still joining speaks to nobody: it would be taken for a member, and counted on.
-            if self._admitted and member.node != self.node and member.address:
+            if self._admitted and member.node not in (self.node, *self._refused) and member.address:
                 self.body.transport.set_address(member.node, member.address)
         self.engine.write(members_batch(self.membership.snapshot()))
         whereabouts.on_reached(self)
@@ -483,7 +526,7 @@ class Node:
 
     def on_message(self, sender: NodeId, payload: bytes) -> None:
         """One frame from a peer."""
-        if self._closed:
+        if self._closed or sender in self._refused:
             return
         try:
             items = decode_frame(payload)
@@ -526,9 +569,15 @@ class Node:
     def _on_descriptors(self, sender: NodeId, item: Descriptors) -> None:
         for descriptor in item.descriptors:
             self.cache.insert(descriptor)
-        held = self.store.descriptors()
-        if not item.descriptors and held:
+            self.placement.strays.on_descriptor(descriptor)
+        if not item.descriptors and (held := self.store.descriptors()):
             self.send(sender, Descriptors(held))
+
+    def _on_report(self, sender: NodeId, item: Report) -> None:
+        self.placement.on_report(sender, item)
+
+    def _on_policy_news(self, sender: NodeId, item: PolicyNews) -> None:
+        self.placement.keeper.learn(item.policy)
 
     def _on_session(self, sender: NodeId, item: SessionMessage) -> None:
         self.sql.on_message(sender, item)
@@ -541,7 +590,11 @@ class Node:
 
     def on_peer_up(self, peer: NodeId) -> None:
         """A connection came up."""
+        if peer in self._refused:
+            return
         self.live_peers[peer] = None
+        self.placement.on_news()
+        self.store.on_back(peer)
         whereabouts.on_reached(self)
         self.membership.tell(peer)
         self.send(peer, Descriptors(self.store.descriptors()))
@@ -550,9 +603,9 @@ class Node:
     def on_peer_down(self, peer: NodeId) -> None:
         """A connection broke."""
         self.live_peers.pop(peer, None)
-        self.store.wake_all()
+        self.store.on_away(peer)
         self.calls.on_peer_down(peer)
-        self.snapshots.on_peer_down(peer)
+        self.placement.sender.on_peer_down(peer)
 
     async def on_call(self, method: str, payload: bytes) -> bytes:
         """A unary call: join, admin, debug. Raises `ProtocolError` for an unknown method, and for bytes that are no
@@ -568,7 +621,7 @@ class Node:
         if method == "join":
             answer = await self.membership.admit(self, self.clock_bound, payload)
             # A power loss would else leave a member that raises E past the one it admitted (T1).
-            await self._sync()
+            await self.store.sync()
             return answer
         if method == "clock-bound":
             return await self.clock_bound.on_call(payload)
@@ -577,7 +630,16 @@ class Node:
         if method == clockwatch.METHOD:
             serves = self.clock.within_bound() and not self._draining
             has_room = self._store is None or self._store.has_room
-            return clockwatch.answer(self.body, self.node, serves=serves, has_room=has_room)
+            return clockwatch.answer(
+                self.body,
+                self.node,
+                serves=serves,
+                has_room=has_room,
+                refused=self._refused,
+                cluster_id=self.cluster_id,
+            )
+        if method == questions.METHOD:
+            return await self.questions.on_call(payload)
         if method == whereabouts.METHOD:
             return whereabouts.answer(self, payload)
         if method == claim.METHOD:
@@ -598,11 +660,9 @@ class Node:
 
     async def on_snapshot(self, sender: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """A snapshot stream from a peer."""
-        range_id, incoming, message = await receive(sender, header, chunks)
-        if not self.store.on_snapshot(range_id, incoming, message):
-            return b"refused"
-        await self.store.installed(range_id)  # its sender keeps the log behind it until then
-        return b"ok"
+        if sender in self._refused:
+            raise UnavailableError(f"node {sender} is decommissioned")
+        return await self.placement.receiver.receive(header, chunks)
 
     # -- sessions, and what people and tests ask -----------------------------------------------------------
 
@@ -624,6 +684,7 @@ class Node:
             "txndb_disk_has_room": float(store.has_room),
             "txndb_cluster_version": float(self.version.in_use),
             **self.health.metrics(),
+            **self.placement.metrics(),
             **self.sql.services.statements.metrics(),
         }
 
@@ -671,6 +732,8 @@ class Node:
                     f"range {replica.range_id}: {e}" for e in replica.leaseholder.locks.entries.values()
                 ]
             if replica.state is not None:
+                if replica.state.freeze is not None or replica.state.descriptor.is_changing:
+                    found.append(f"range {replica.range_id}: a change under way")
                 found += [f"range {replica.range_id}: prepared {a.hex()}" for a in replica.state.prepares]
                 found += [f"range {replica.range_id}: undecided {a.hex()}" for a in replica.state.decisions]
         return found
@@ -694,4 +757,6 @@ _ITEM_HANDLERS: dict[type, Any] = {
     SessionMessage: Node._on_session,
     Notified: Node._on_notified,
     NotifyAgain: Node._on_notify_again,
+    Report: Node._on_report,
+    PolicyNews: Node._on_policy_news,
 }

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from txndb.cluster.identity import SPOKEN
+from txndb.cluster.policy import Policy
 from txndb.limits import (
     APPEND_BYTES_MAX,
     CATALOG_LEASE_US,
@@ -60,3 +61,5 @@ class NodeOptions(msgspec.Struct, frozen=True):
     """What session parameters are here where the client does not say."""
     new_replica: Callable[..., Replica] = Replica
     """What makes a replica; the simulator's ones are watched."""
+    policy: Policy = Policy()
+    """What holds until an operator has decided anything."""

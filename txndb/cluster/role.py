@@ -8,24 +8,21 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from txndb.cluster.body import Body
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.identity import Identity
 from txndb.cluster.members.version import ClusterVersion
-from txndb.cluster.options import NodeOptions
-from txndb.cluster.replicas.store import Store
+from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import Member
 from txndb.ids import NodeId
-from txndb.storage.engine import Engine
 from txndb.txn.api import KV
-from txndb.txn.gateway import Attempt, Gateway
+from txndb.txn.gateway import Attempt
 
 
 class Splitter(Protocol):
     """Who splits ranges."""
 
-    async def split(self, cut: bytes) -> None:
+    async def split(self, cut: bytes, *, loose: bool = False) -> None:
         """Split the range that holds `cut` there; a no-op where a range begins there already."""
 
 
@@ -39,12 +36,9 @@ class Timed(Protocol):
         """Delete some of what dropped tables left behind."""
 
 
-class NodeRole(Gateway, KV, Protocol):
+class NodeRole(HoldingNode, KV, Protocol):
     """A node as its parts see it: a gateway, a door to the key space, and what the body gave."""
 
-    body: Body
-    options: NodeOptions
-    engine: Engine
     calls: Calls
     clock_bound: ClockBound
     version: ClusterVersion
@@ -60,16 +54,15 @@ class NodeRole(Gateway, KV, Protocol):
         """Who the node is; raises `UnavailableError` before it is anybody."""
 
     @property
-    def store(self) -> Store:
-        """The replicas; there once the node has an identity."""
-
-    @property
     def growth(self) -> Splitter:
         """The sizes and replicas of the ranges led here."""
 
     @property
     def sql(self) -> Timed:
         """The SQL side."""
+
+    def retire(self) -> None:
+        """This node is decommissioned: it is to stop."""
 
     def all_members(self) -> list[Member]:
         """Every member as far as known, this one included."""

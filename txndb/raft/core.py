@@ -47,27 +47,30 @@ Invariants; `validate` asserts what can be seen from one replica:
 6. A leader counts itself only up to `stable`, what an advanced Ready has made durable (P1), and commits by counting
    only entries of its own term (Raft paper §5.4.2).
 7. A follower never replaces an entry at or below its commit index.
-8. The last configuration in the log is in force. One change is uncommitted at a time, and it adds or removes one voter
-   (dissertation §4.1); none is proposed before the leader has committed an entry of its own term.
+8. The last configuration in the log is in force. The next is proposed when that one has applied and the leader has
+   committed an entry of its own term (G2). It differs by one voter at most (dissertation §4.1), or is joint (§4.3); a
+   joint one promotes only learners that have caught up (G4), and whoever leads leaves it (G3).
 9. There is no lease before the own term's no-op is committed, nor asleep (L3), nor in the rest of a term in which
    TimeoutNow was sent, whatever came of it (L4).
 10. An acknowledgement counts for the lease only if it echoes an own send time between the floor (leadership or waking)
    and now.
+11. A hollow replica, one whose state was given up, keeps its log and votes by it. It takes no entries, applies none and
+   does not stand for election until a snapshot has filled it (G8).
 What a peer sends is checked before anything changes; what no correct peer sends is counted and ignored.
 
-It does not compact the log (the driver truncates what is applied), move snapshots (the driver does, when asked), know
-joint consensus or learners, or forward proposals.
+It does not compact the log (the driver truncates what is applied), move snapshots (the driver does, when asked), or
+forward proposals.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Any
 
 from txndb.errors import CorruptionError, InternalError
 from txndb.ids import ReplicaId
+from txndb.raft import quorum
 from txndb.raft.progress import Progress, State
-from txndb.raft.quorum import majority_value
 from txndb.raft.types import (
     KIND_CONFIG,
     KIND_NORMAL,
@@ -102,6 +105,8 @@ from txndb.raft.types import (
 
 MESSAGES_MAX = 4096
 """Queued answers; beyond it they are dropped, as a network may."""
+CAUGHT_UP_ENTRIES = 64
+"""A peer that lacks no more of the leader's log may become a voter (G4), or the leader."""
 
 
 class Raft:
@@ -118,6 +123,7 @@ class Raft:
         randrange: Callable[[int], int],
         *,
         newborn: bool = False,
+        hollow: bool = False,
     ) -> None:
         """`config` is the one in force at `applied`; later ones are found in the log.
 
@@ -127,6 +133,9 @@ class Raft:
         self.options = options
         self.id = options.replica
         self.log = log
+        self.hollow = hollow
+        self.farewell: Callable[[], bytes] = bytes
+        """What TimeoutNow carries when a leader steps aside by itself; as `payload` of `transfer`."""
         self._randrange = randrange
         self._now_us = now_us
         self._init_log(hard_state, applied)
@@ -149,7 +158,7 @@ class Raft:
         self._votes: dict[ReplicaId, bool] = {}
         self._init_leadership()
         self._init_outputs()
-        if self.config.voters == (self.id,) and len(self._configs) == 1:
+        if self.config.electorate == (self.id,) and len(self._configs) == 1:
             # The only voter leads at once. Not on an uncommitted configuration: the leader that removed itself by it
             # may still hold a lease on this replica's acknowledgements (L3).
             self._campaign()
@@ -292,6 +301,7 @@ class Raft:
                 return
         if now_us >= self._transfer_us:
             self._end_transfer()
+        self._maybe_leave_joint()
 
     @property
     def deadline_us(self) -> int:
@@ -316,6 +326,10 @@ class Raft:
                 return []
             return [peer.replica for peer in self._peers if peer.active_us <= since_us]
         return [self.leader] if self.leader != NO_REPLICA and self._heard_us <= since_us else []
+
+    def leaderless_us(self, now_us: int) -> int:
+        """For how long this replica has missed a leader; one that sleeps misses none."""
+        return 0 if self._quiesced or self.role is Role.LEADER else now_us - self._heard_us
 
     def excuse(self, replica: ReplicaId, now_us: int, reachable_us: int) -> None:
         """A silent replica's node has been reachable for so long: if that is since before its silence, it is busy, and
@@ -350,14 +364,14 @@ class Raft:
         self._reset_election_timer()
         if not self._may_campaign():
             return
-        if self.config.voters == (self.id,):
+        if self.config.electorate == (self.id,):
             self._elect(forced=False)
             return
         self._quiesced = False
         self.role = Role.PRE_CANDIDATE
         self.leader = NO_REPLICA
         self._votes = {self.id: True}
-        for voter in self.config.voters:
+        for voter in self.config.electorate:
             if voter != self.id:
                 self._send(PreVote(voter, self.id, self.term + 1, self.last_index, self._last_term))
 
@@ -366,7 +380,9 @@ class Raft:
 
         Its own vote does not count then (dissertation §4.2.2, figure 4.6).
         """
-        return self._restoring is None and any(self.id in config.voters for _, config in self._configs)
+        if self._restoring is not None or self.hollow:
+            return False
+        return any(self.id in config.electorate for _, config in self._configs)
 
     def _elect(self, forced: bool) -> None:
         """Begin a term and ask for votes in it."""
@@ -381,10 +397,10 @@ class Raft:
         self.leader = NO_REPLICA
         self._reset_election_timer()
         self._votes = {self.id: True}
-        if self.config.voters == (self.id,):
+        if self.config.electorate == (self.id,):
             self._become_leader()
             return
-        for voter in self.config.voters:
+        for voter in self.config.electorate:
             if voter != self.id:
                 self._send(Vote(voter, self.id, self.term, self.last_index, self._last_term, forced))
 
@@ -393,7 +409,7 @@ class Raft:
             return
         if message.term != (self.term + 1 if message.granted else self.term):
             return
-        if message.sender in self.config.voters:
+        if message.sender in self.config.electorate:
             self._votes[message.sender] = message.granted
         outcome = self._count_votes()
         if outcome is True:
@@ -404,7 +420,7 @@ class Raft:
     def _on_vote_response(self, message: VoteResponse) -> None:
         if self.role is not Role.CANDIDATE:
             return
-        if message.sender in self.config.voters:
+        if message.sender in self.config.electorate:
             self._votes[message.sender] = message.granted
         outcome = self._count_votes()
         if outcome is True:
@@ -414,10 +430,9 @@ class Raft:
 
     def _count_votes(self) -> bool | None:
         """True: a majority granted; False: no majority can any more; None: open."""
-        votes = [self._votes.get(voter) for voter in self.config.voters]
-        if majority_value([vote is True for vote in votes]) > 0:
+        if quorum.holds(self.config, lambda voter: self._votes.get(voter, False)):
             return True
-        if majority_value([vote is not False for vote in votes]) <= 0:
+        if not quorum.holds(self.config, lambda voter: self._votes.get(voter, True)):
             return False
         return None
 
@@ -533,20 +548,6 @@ class Raft:
         self._sends_due = True
         return index
 
-    def propose_config(self, config: Config, now_us: int) -> int:
-        """Propose a membership with one voter more or less; it is in force as soon as it is in a log."""
-        self._advance_now(now_us)
-        self._must_accept_proposals()
-        if self.commit < self._term_start:
-            raise ProposalDropped("the leader has not committed an entry of its own term yet")
-        if self._configs[-1][0] > self.commit:
-            raise ProposalDropped("another configuration change is not committed yet")
-        if not config.is_well_formed() or not config.voters:
-            raise ConfigRefused(f"not a membership: {config.voters}")
-        if len(set(config.voters) ^ set(self.config.voters)) != 1:
-            raise ConfigRefused(f"{self.config.voters} to {config.voters} is not a change by one voter")
-        return self._append_own(KIND_CONFIG, config.encode())
-
     def _must_accept_proposals(self) -> None:
         if self.role is not Role.LEADER:
             raise NotLeader(self.leader)
@@ -593,8 +594,7 @@ class Raft:
         first = peer.next
         prev = first - 1
         if prev < self.log.first_index() - 1:
-            peer.await_snapshot()
-            self._snapshots_wanted.append(peer.replica)
+            self._want_snapshot(peer)
             return False
         prev_term = self.term if prev >= self._term_start else self._term_at(prev)
         entries = self._entries_from(first)
@@ -677,7 +677,11 @@ class Raft:
         if peer is None:
             return
         self._note_ack(peer, message.sent_us)
-        if peer.state is State.PROBE:
+        if message.hollow:
+            self.unquiesce(self._now_us)
+            if peer.state is not State.SNAPSHOT:
+                self._want_snapshot(peer)
+        elif peer.state is State.PROBE:
             peer.probe_sent = False
             self._sends_due = True
         elif peer.state is State.REPLICATE:
@@ -689,7 +693,7 @@ class Raft:
 
     def _maybe_commit(self) -> None:
         """Advance the commit index to what a majority holds durably."""
-        index = majority_value(self._durable_indexes())
+        index = quorum.reached(self.config, self._durable_indexes())
         if index <= self.commit or not self._may_commit(index):
             return
         self.commit = index
@@ -702,11 +706,10 @@ class Raft:
                 self._emit_heartbeats()
                 self._become_follower(self.term, NO_REPLICA)  # it removed itself (dissertation §4.2.2)
 
-    def _durable_indexes(self) -> list[int]:
-        """How far each voter holds the leader's log durably."""
-        values = [peer.match for peer in self._peers]
-        if self._votes_self:
-            values.append(self.stable)
+    def _durable_indexes(self) -> dict[ReplicaId, int]:
+        """How far each member holds the leader's log durably."""
+        values = {peer.replica: peer.match for peer in self._peers}
+        values[self.id] = self.stable
         return values
 
     def _may_commit(self, index: int) -> bool:
@@ -734,10 +737,9 @@ class Raft:
 
     def _quorum_sent_us(self) -> int:
         """The latest own send time that a majority of the voters has acknowledged; -1 for none."""
-        values = [peer.acked_us for peer in self._peers]
-        if self._votes_self:
-            values.append(NEVER_US)
-        return majority_value(values)
+        values = {peer.replica: peer.acked_us for peer in self._peers}
+        values[self.id] = NEVER_US
+        return quorum.reached(self.config, values)
 
     def _note_ack(self, peer: Progress, sent_us: int) -> None:
         """A peer acknowledged what was sent at `sent_us`."""
@@ -749,10 +751,9 @@ class Raft:
 
     def _has_active_quorum(self, window_us: int) -> bool:
         """Whether a majority was heard from within the window."""
-        values = [peer.active_us for peer in self._peers]
-        if self._votes_self:
-            values.append(NEVER_US)
-        return majority_value(values) > self._now_us - window_us
+        values = {peer.replica: peer.active_us for peer in self._peers}
+        values[self.id] = NEVER_US
+        return quorum.reached(self.config, values) > self._now_us - window_us
 
     # -- the leader: handing over ------------------------------------------------------------------------------------
 
@@ -767,7 +768,7 @@ class Raft:
         if target == self.id:
             return
         peer = self._progress.get(target)
-        if peer is None:
+        if peer is None or target not in self.config.voters:
             raise ConfigRefused(f"replica {target} is not a voter")
         if self._transfer_to:
             raise ProposalDropped("another transfer is under way")
@@ -809,6 +810,9 @@ class Raft:
 
     def _on_append(self, message: Append) -> None:
         if not self._follow(message.sender) or self._restoring is not None:
+            return
+        if self.hollow:
+            self._heartbeat_ack = (message.sender, message.sent_us)
             return
         prev, prev_term, entries = message.prev_index, message.prev_term, message.entries
         if not _is_well_formed(prev, prev_term, entries, message.term):
@@ -880,7 +884,7 @@ class Raft:
                 self.commit = message.commit
                 if len(self._configs) > 1:
                     self._prune_configs()
-        if message.quiesce and self.last_index == self.commit == message.commit:
+        if message.quiesce and self.last_index == self.commit == message.commit and not self.hollow:
             self._quiesced = True
         ack = self._heartbeat_ack
         self._heartbeat_ack = (
@@ -896,9 +900,31 @@ class Raft:
         if self._heartbeat_ack is not None:
             leader, sent_us = self._heartbeat_ack
             self._heartbeat_ack = None
-            self._messages.append(HeartbeatResponse(leader, self.id, self.term, sent_us, 0))
+            self._messages.append(HeartbeatResponse(leader, self.id, self.term, sent_us, 0, self.hollow))
 
     # -- snapshots ---------------------------------------------------------------------------------------------------
+
+    def _want_snapshot(self, peer: Progress) -> None:
+        peer.await_snapshot()
+        self._snapshots_wanted.append(peer.replica)
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether a snapshot was accepted, and is not installed yet."""
+        return self._restoring is not None
+
+    def lose_state(self) -> None:
+        """The driver has given up what was applied: the replica is hollow from here on (invariant 11)."""
+        self.hollow = True
+        self._become_follower(self.term, self.leader if self.role is Role.FOLLOWER else NO_REPLICA)
+
+    def needs(self, message: SnapshotMessage) -> bool:
+        """Whether this snapshot would be installed, if all of it were here now."""
+        if message.term < self.term or self._restoring is not None:
+            return False
+        if self.hollow:
+            return message.index >= self.log.first_index() - 1
+        return message.index > self.commit and not self._holds(message.index, message.index_term)
 
     def awaits_snapshot(self, replica: ReplicaId) -> bool:
         """Whether this replica leads, and wanted a snapshot for `replica` in this very term."""
@@ -924,7 +950,14 @@ class Raft:
         if not message.config.is_well_formed() or message.index_term > message.term:
             self._malformed()
             return
-        if index <= self.commit:
+        if self.hollow:
+            if not self.needs(message):
+                return
+            self.hollow = False
+            if self._holds(index, message.index_term):
+                self._restore_within_log(message)
+                return
+        elif index <= self.commit:
             self._ack = (message.sender, self.commit, -1)
             return
         if index <= self.last_index and self._term_at(index) == message.index_term:
@@ -943,6 +976,16 @@ class Raft:
         self._last_term = message.index_term
         self._ack = (message.sender, index, -1)
 
+    def _restore_within_log(self, message: SnapshotMessage) -> None:
+        """What follows the snapshot may have been acknowledged, and stays (P4)."""
+        self._sync_log()
+        self._handed = self.applied = message.index
+        self.commit = max(self.commit, message.index)
+        self._init_configs(message.config)
+        self._restoring = Snapshot(message.index, message.index_term, message.config, keeps_log=True)
+        self._restore_handed = False
+        self._ack = (message.sender, message.index, -1)
+
     # -- sleep -------------------------------------------------------------------------------------------------------
 
     @property
@@ -950,14 +993,16 @@ class Raft:
         """Whether the group sleeps, as far as this replica knows."""
         return self._quiesced
 
-    def quiesce(self) -> bool:
-        """Put an idle, fully replicated group to sleep; returns False when it is not one. A leader's call."""
+    def quiesce(self, absent: Container[ReplicaId] = ()) -> bool:
+        """Put an idle, fully replicated group to sleep; returns False when it is not one. A leader's call. `absent`
+        peers are not waited for: the driver wakes the group when they are back."""
         if self.role is not Role.LEADER or self._quiesced or self._transfer_to or self._restoring:
             return False
         last = self.last_index
-        if not self._handed == self.commit == self.stable == last:
+        if not self._handed == self.commit == self.stable == last or self.config.outgoing:
             return False
-        if any(peer.match != last or peer.state is not State.REPLICATE for peer in self._peers):
+        present = (peer for peer in self._peers if peer.replica not in absent)
+        if any(peer.match != last or peer.state is not State.REPLICATE for peer in present):
             return False
         self._emit_heartbeats(quiesce=True)
         self._quiesced = True
@@ -985,6 +1030,59 @@ class Raft:
 
     # -- configurations ----------------------------------------------------------------------------------------------
 
+    def propose_config(self, config: Config, now_us: int) -> int:
+        """Propose the next membership (invariant 8); it is in force as soon as it is in a log."""
+        self._advance_now(now_us)
+        self._must_accept_proposals()
+        if self.commit < self._term_start:
+            raise ProposalDropped("the leader has not committed an entry of its own term yet")
+        if not self.is_settled() or self.config.outgoing:
+            raise ProposalDropped("another configuration change is not over yet")
+        self._must_follow(config)
+        return self._append_own(KIND_CONFIG, config.encode())
+
+    def is_settled(self) -> bool:
+        """Whether this leader may change the configuration: what it knows of it is final (G2)."""
+        return self.commit >= self._term_start and self._configs[-1][0] <= self.applied
+
+    def _must_follow(self, config: Config) -> None:
+        """Raise unless every quorum of it meets every quorum of the present one."""
+        now = self.config
+        if not config.is_well_formed() or not config.voters:
+            raise ConfigRefused(f"not a membership: {config.voters}")
+        if not config.outgoing:
+            if config == now or len(set(config.voters) ^ set(now.voters)) > 1:
+                raise ConfigRefused(f"{now.voters} to {config.voters} is not a change by one voter")
+            return
+        if config.outgoing != now.voters:
+            raise ConfigRefused(f"the outgoing voters are {now.voters}, not {config.outgoing}")
+        for voter in config.voters:
+            if voter not in now.voters and not self.may_promote(voter):
+                raise ProposalDropped(f"replica {voter} is no learner that has caught up")
+
+    def may_promote(self, learner: ReplicaId) -> bool:
+        """A voter without the data would only be waited for (G4)."""
+        return self.has_caught_up(learner)
+
+    def has_caught_up(self, replica: ReplicaId) -> bool:
+        """Whether a peer of this leader takes its entries, and lacks few."""
+        peer = self._progress.get(replica)
+        if peer is None or peer.state is not State.REPLICATE:
+            return False
+        answers = self._quiesced or self._now_us - peer.heard_us < self.options.election_max_us
+        return answers and self.last_index - peer.match <= CAUGHT_UP_ENTRIES
+
+    def _maybe_leave_joint(self) -> None:
+        """Whoever leads ends a joint configuration (G3); a leader that it would remove steps aside first (G6)."""
+        config = self.config
+        if not config.outgoing or self.role is not Role.LEADER or self._transfer_to or not self.is_settled():
+            return
+        if self.id in config.voters:
+            self._append_own(KIND_CONFIG, Config(config.voters, (), config.learners).encode())
+        elif able := [voter for voter in config.voters if self.has_caught_up(voter)]:
+            heir = max(able, key=lambda voter: (self._progress[voter].match, voter))
+            self.transfer(heir, self._now_us, self.farewell)
+
     def _note_configs(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
             if entry.kind == KIND_CONFIG:
@@ -999,12 +1097,12 @@ class Raft:
     def _adapt_peers(self) -> None:
         old = self._progress
         self._progress = {
-            voter: old.get(voter) or Progress(voter, self.last_index + 1, self._now_us)
-            for voter in self.config.voters
-            if voter != self.id
+            member: old.get(member) or Progress(member, self.last_index + 1, self._now_us)
+            for member in self.config.members
+            if member != self.id
         }
         self._peers = list(self._progress.values())
-        self._votes_self = self.id in self.config.voters
+        self._votes_self = self.id in self.config.electorate
         self._lease_us = None
 
     def _prune_configs(self) -> None:
@@ -1084,7 +1182,7 @@ class Raft:
             or self._heartbeat_due
             or self._ack
             or self._heartbeat_ack
-            or (self._handed < self.commit and self._restoring is None)
+            or (self._handed < self.commit and self._restoring is None and not self.hollow)
             or (self._restoring is not None and not self._restore_handed)
             or self._snapshots_wanted
             or self._persisted != (self.term, self.vote)
@@ -1136,7 +1234,7 @@ class Raft:
 
     def _handed_entries(self) -> Sequence[Entry]:
         """The next committed entries for the driver to apply."""
-        if self._handed == self.commit or self._restoring is not None:
+        if self._handed == self.commit or self._restoring is not None or self.hollow:
             return ()
         entries = self.log.entries(self._handed + 1, self.commit + 1, self.options.apply_bytes_max)
         if not entries or entries[0].index != self._handed + 1:
@@ -1168,6 +1266,8 @@ class Raft:
             if self.role is Role.LEADER:
                 self._maybe_commit()
         self._persisting_index = 0
+        if self.config.outgoing:
+            self._maybe_leave_joint()
 
     def applied_to(self, index: int) -> None:
         """The driver has applied everything up to `index` (for drivers that apply before they advance)."""
@@ -1208,7 +1308,7 @@ class Raft:
         self._validate_lease()
 
     def _validate_log(self) -> None:
-        if self._restoring is None:
+        if self._restoring is None and not self.hollow:
             assert self.log.first_index() - 1 <= self._handed, (
                 "the log is truncated only below what was handed out"
             )
@@ -1248,7 +1348,7 @@ class Raft:
         assert self.leader == self.id
         uncommitted = sum(index > self.commit for index, _ in self._configs)
         assert uncommitted <= 1 or self.commit < self._term_start, "one configuration change at a time"
-        assert list(self._progress) == [voter for voter in self.config.voters if voter != self.id]
+        assert list(self._progress) == [member for member in self.config.members if member != self.id]
         for peer in self._peers:
             peer.validate(self.last_index)
         assert self._uncommitted_bytes >= 0

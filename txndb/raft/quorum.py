@@ -1,6 +1,11 @@
-"""What a majority is: the one function that commits, votes, the lease and check-quorum count with."""
+"""What a quorum is. Commits, votes, pre-votes, check-quorum, the lease and loyalty all count with `reached` (G1)."""
 
 from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from txndb.ids import ReplicaId
+from txndb.raft.types import Config
 
 
 def majority_value(values: list[int]) -> int:
@@ -9,3 +14,16 @@ def majority_value(values: list[int]) -> int:
         return -1
     values.sort()
     return values[(len(values) - 1) >> 1]
+
+
+def reached(config: Config, values: Mapping[ReplicaId, int]) -> int:
+    """The highest value that a majority of each half of the voters reaches. Learners do not count."""
+    value = majority_value([values[voter] for voter in config.voters])
+    if config.outgoing:
+        return min(value, majority_value([values[voter] for voter in config.outgoing]))
+    return value
+
+
+def holds(config: Config, is_so: Callable[[ReplicaId], bool]) -> bool:
+    """Whether something is true of a quorum."""
+    return reached(config, {voter: is_so(voter) for voter in config.electorate}) > 0

@@ -73,12 +73,22 @@ class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Config(msgspec.Struct, frozen=True, array_like=True):
-    """A group's membership. Invariant: voters ascend and are positive.
-
-    Learners and joint sets will be further fields at the end, with defaults.
-    """
+    """A group's membership. Invariant: each part ascends and is positive, and no learner is a voter."""
 
     voters: tuple[ReplicaId, ...] = ()
+    outgoing: tuple[ReplicaId, ...] = ()
+    """While the configuration is joint: the voters of before. Since cluster version 3, as learners are."""
+    learners: tuple[ReplicaId, ...] = ()
+
+    @property
+    def electorate(self) -> tuple[ReplicaId, ...]:
+        """The voters of both halves."""
+        return tuple(sorted({*self.voters, *self.outgoing})) if self.outgoing else self.voters
+
+    @property
+    def members(self) -> tuple[ReplicaId, ...]:
+        """All who are sent the log."""
+        return self.electorate + self.learners
 
     def encode(self) -> bytes:
         """The bytes of a configuration entry."""
@@ -96,9 +106,10 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
         return config
 
     def is_well_formed(self) -> bool:
-        """Whether the voters are distinct, positive and in ascending order."""
-        voters = self.voters
-        return all(a < b for a, b in zip((0, *voters), voters, strict=False))
+        """Whether the invariant holds."""
+        parts = (self.voters, self.outgoing, self.learners)
+        ascend = all(a < b for part in parts for a, b in zip((0, *part), part, strict=False))
+        return ascend and set(self.learners).isdisjoint(self.electorate)
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -175,6 +186,8 @@ class HeartbeatResponse(Message, frozen=True, tag=8, gc=False):
 
     sent_us: int
     context: Natural
+    hollow: bool = False
+    """The sender has no state, whatever its log holds: only a snapshot helps it. Since cluster version 3."""
 
 
 class SnapshotMessage(Message, frozen=True, tag=9, gc=False):
@@ -229,6 +242,8 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False):
     index: int
     term: int
     config: Config
+    keeps_log: bool = False
+    """The log holds that entry, and what follows it stays."""
 
 
 class SoftState(msgspec.Struct, frozen=True, gc=False):

@@ -174,6 +174,8 @@ class SplitAt(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
     key: bytes
     right_id: Annotated[RangeId, msgspec.Meta(gt=0)]
+    loose: bool = False
+    """The halves may be merged again. Since cluster version 3."""
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag=14):
@@ -190,7 +192,7 @@ class TransferLease(msgspec.Struct, frozen=True, array_like=True, tag=15):
 
 
 class AddReplica(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """Add a voter on a node (one at a time)."""
+    """Add a voter on a node at once, as clusters before version 3 do."""
 
     key: bytes
     node: NodeId
@@ -237,6 +239,32 @@ class Loosen(msgspec.Struct, frozen=True, array_like=True, tag=20):
     freed: list[bytes]
 
 
+class SetBorder(msgspec.Struct, frozen=True, array_like=True, tag=21):
+    """Say whether the range that begins at `key` may be merged away. Since cluster version 3, as all that follow."""
+
+    key: bytes
+    loose: bool
+
+
+class Freeze(msgspec.Struct, frozen=True, array_like=True, tag=22):
+    """Stop serving, to be merged into this neighbour (G14). `Moved`: not now."""
+
+    left: RangeDescriptor
+
+
+class Merge(msgspec.Struct, frozen=True, array_like=True, tag=23):
+    """End the generation that a freeze names: by taking the frozen range in, or without `right` by refusing to."""
+
+    left: RangeDescriptor
+    right: RangeDescriptor | None
+
+
+class Close(msgspec.Struct, frozen=True, array_like=True, tag=24):
+    """Somebody reads the past of the range that holds `key`: close timestamps for a while (G15)."""
+
+    key: bytes
+
+
 Request = (
     Get
     | Scan
@@ -258,6 +286,10 @@ Request = (
     | Ingest
     | Bound
     | Loosen
+    | SetBorder
+    | Freeze
+    | Merge
+    | Close
 )
 
 
@@ -370,6 +402,8 @@ class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
     descriptor: RangeDescriptor
     leaseholder: ReplicaId
     bytes: int
+    load: int = 0
+    """Requests a second, lately."""
 
 
 class Bounded(msgspec.Struct, frozen=True, array_like=True, tag=13):

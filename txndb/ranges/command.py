@@ -10,6 +10,7 @@ import msgspec
 
 from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp
 from txndb.ranges.api import TxnMeta, Write
+from txndb.ranges.descriptor import RangeDescriptor
 from txndb.storage.engine import Op
 
 
@@ -83,6 +84,7 @@ class SplitCommand(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False
     cut: bytes
     right_id: RangeId
     right_replicas: tuple[ReplicaId, ...]
+    loose: bool = False
 
 
 class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
@@ -137,6 +139,54 @@ class BoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=Fals
     bound: Timestamp
 
 
+class FreezeCommand(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
+    """Serve and apply nothing until this generation of the left neighbour has merged the range, or is over (G14).
+    Since cluster version 3, as all that follow."""
+
+    term: int
+    generation: int
+    left: RangeDescriptor
+    read_ts: Timestamp
+
+
+class ThawCommand(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
+    """The left neighbour has gone on without this range."""
+
+    term: int
+    generation: int
+
+
+class MergeCommand(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
+    """Take in the right neighbour, which is frozen with this descriptor on every node that holds it (R2)."""
+
+    term: int
+    generation: int
+    right: RangeDescriptor
+
+
+class BorderCommand(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
+    """Begin the next generation, with a start that is loose or not."""
+
+    term: int
+    generation: int
+    loose: bool
+
+
+class CloseCommand(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
+    """No later entry writes at or below `at`, but to resolve what is prepared (G15)."""
+
+    term: int
+    generation: int
+    at: Timestamp
+
+
+class ChecksumCommand(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
+    """Every replica sums its state up as it is at this entry."""
+
+    term: int
+    generation: int
+
+
 Command = (
     OnePhaseCommand
     | PrepareCommand
@@ -149,6 +199,12 @@ Command = (
     | OutcomeGcCommand
     | IngestCommand
     | BoundCommand
+    | FreezeCommand
+    | ThawCommand
+    | MergeCommand
+    | BorderCommand
+    | CloseCommand
+    | ChecksumCommand
 )
 
 _encoder = msgspec.msgpack.Encoder()

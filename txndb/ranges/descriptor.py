@@ -9,8 +9,13 @@ from __future__ import annotations
 import msgspec
 
 from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.raft.types import Config
 
 SEQUENCE_BITS = 20
+SEQUENCE_MAX = (1 << 32 - SEQUENCE_BITS) - 1
+"""The Raft log keeps a replica's id in 32 bits."""
+FIRST_NEIGHBOUR = RangeId(-1)
+"""Stands for the range that has begun at a border ever since it was first drawn."""
 
 
 def make_replica_id(node: NodeId, sequence: int) -> ReplicaId:
@@ -30,8 +35,59 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
     start: bytes
     end: bytes
     replicas: tuple[ReplicaId, ...]
+    """The voters; while they change, the incoming ones."""
     generation: int
     next_sequence: int
+    outgoing: tuple[ReplicaId, ...] = ()
+    """Since cluster version 3, as all that follows."""
+    learners: tuple[ReplicaId, ...] = ()
+    loose: bool = False
+    """Nobody has asked for its start to be a border: it may be merged into its left neighbour."""
+    neighbour: RangeId = RangeId(0)
+    """The range that begins at `end`. Kept from the first merge on, after which a border may be drawn a second time."""
+
+    @property
+    def config(self) -> Config:
+        """What Raft begins with: the configuration is stored here and nowhere else (G7)."""
+        return Config(tuple(sorted(self.replicas)), self.outgoing, self.learners)
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether a replica is on its way in or out."""
+        return bool(self.outgoing or self.learners)
+
+    def with_config(self, config: Config) -> RangeDescriptor:
+        """The next generation, with these members."""
+        return msgspec.structs.replace(
+            self,
+            replicas=config.voters,
+            outgoing=config.outgoing,
+            learners=config.learners,
+            generation=self.generation + 1,
+            next_sequence=max(self.next_sequence, 1 + (max(config.members) >> SEQUENCE_BITS)),
+        )
+
+    def has_removed(self, replica: ReplicaId) -> bool:
+        """Whether a replica of this range is out for good, and not merely still to come (G5)."""
+        return replica >> SEQUENCE_BITS < self.next_sequence and replica not in self.config.members
+
+    def has_swallowed(self, other: RangeDescriptor) -> bool:
+        """Whether another range was merged away: one that lives keeps its start."""
+        newer = self.generation > other.generation
+        return newer and self.range_id != other.range_id and self.contains(other.start)
+
+    def precedes(self, right: RangeDescriptor) -> bool:
+        """Whether that very range begins where this one ends."""
+        return self.end == right.start and self.neighbour in (0, FIRST_NEIGHBOUR, right.range_id)
+
+    def may_merge(self, right: RangeDescriptor) -> bool:
+        """Whether every node that holds one of the two neighbours holds both, as a voter (G7)."""
+        at_rest = not self.is_changing and not right.is_changing
+        return at_rest and self.precedes(right) and sorted(self.nodes()) == sorted(right.nodes())
+
+    def overlaps(self, other: RangeDescriptor) -> bool:
+        """Whether they have a key in common."""
+        return self.start < other.end and other.start < self.end
 
     def contains(self, key: bytes) -> bool:
         """Whether the key is in the range."""
@@ -42,11 +98,11 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         return self.start <= start and end <= self.end
 
     def nodes(self) -> tuple[NodeId, ...]:
-        """The nodes that hold replicas, in the order of `replicas`."""
+        """The nodes that hold voters, in the order of `replicas`."""
         return tuple(node_of(r) for r in self.replicas)
 
     def replica_on(self, node: NodeId) -> ReplicaId | None:
-        """The replica a node holds, if any."""
+        """The voter a node holds, if any."""
         for replica in self.replicas:
             if node_of(replica) == node:
                 return replica

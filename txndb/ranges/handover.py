@@ -4,7 +4,7 @@ Without it every transfer would kill the transactions that hold locks in the ran
 `latest + 2E`. It is made in the step that gives the lease up, after which that leader answers nothing more in its term,
 so it is exactly what the next term may begin with, and only that one.
 
-A peer's bytes: what does not decode, or was made under another descriptor, counts as no hand-over. One that would be
+A peer's bytes: what does not decode, or was made for other borders, counts as no hand-over. One that would be
 too large is not sent: locks may always be lost (K1).
 """
 
@@ -46,13 +46,14 @@ class HandedTable(msgspec.Struct, frozen=True, array_like=True):
     generation: int
     read_ts: Timestamp
     entries: list[HandedEntry]
+    end: bytes = b""
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(HandedTable).decode
 
 
-def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry]) -> bytes:
+def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry], end: bytes = b"") -> bytes:
     """The bytes for TimeoutNow; b"" if they would be too many."""
     if sum(len(e.points) + len(e.spans) for e in entries) > HANDOVER_LOCKS_MAX:
         return b""
@@ -69,7 +70,7 @@ def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry
         )
         for e in entries
     ]
-    payload = _encode(HandedTable(generation, read_ts, handed))
+    payload = _encode(HandedTable(generation, read_ts, handed, end))
     return payload if len(payload) <= HANDOVER_BYTES_MAX else b""
 
 
@@ -80,7 +81,7 @@ def decode_handover(payload: bytes, term: int) -> Handover | None:
         entries = [_entry(handed) for handed in table.entries]
     except (msgspec.DecodeError, ValueError):
         return None
-    return Handover(term, table.read_ts, entries, table.generation)
+    return Handover(term, table.read_ts, entries, table.generation, table.end)
 
 
 def _entry(handed: HandedEntry) -> LockEntry:

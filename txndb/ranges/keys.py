@@ -32,6 +32,16 @@ def replica_key(range_id: RangeId) -> bytes:
     return range_key(range_id, b"r")
 
 
+def absence_key(range_id: RangeId) -> bytes:
+    """Why this store has no state of a replica that its Raft log knows (`state.Absence`)."""
+    return range_key(range_id, b"x")
+
+
+def state_keys(range_id: RangeId) -> tuple[bytes, ...]:
+    """What makes a replica of the spans that hold its records."""
+    return settings_key(range_id), applied_key(range_id), replica_key(range_id)
+
+
 def prepare_prefix(range_id: RangeId) -> bytes:
     """All prepare records of a range."""
     return range_key(range_id, b"p")

@@ -1,8 +1,8 @@
 """The leaseholder's side of a range: what a leader with a valid lease answers, for one term.
 
 A pure step machine: requests, applied effects and the passing of time in; proposals and an outbox (`ranges.outputs`)
-out. It keeps the rules L1, L2, C2, C3, K1–K5, M1–M7, S1, R1–R4 and T2–T6 of the transaction protocol, each named where
-it is.
+out. It keeps the rules L1, L2, C2, C3, K1–K5, M1–M7, S1, R1–R4, T2–T6, G14 and G15 of the protocol, each named where it
+is.
 
 The idea: a request is either answered at once, or parked with the reason it waits for (`ranges.waits`), and dispatched
 again *from its beginning* when the reason is gone; so every check is made anew after every wait, and there is one path
@@ -20,7 +20,6 @@ term of leadership.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, Protocol
@@ -30,23 +29,24 @@ import msgspec
 from txndb.clock import Clock
 from txndb.encoding.keys import META_END
 from txndb.errors import InternalError, TxndbError, UnavailableError
-from txndb.ids import AttemptId, ReplicaId, Timestamp
+from txndb.ids import AttemptId, ReplicaId, Timestamp, make_timestamp
 from txndb.limits import (
-    ANSWER_BYTES_MAX,
     FUTURE_US_MAX,
+    GET_KEYS_MAX,
     HEARTBEAT_MISSED_US,
-    SCAN_PAGE_BYTES_MAX,
-    SCAN_PAGE_ROWS_MAX,
-    SCAN_PAGE_US_MAX,
 )
 from txndb.ranges import api
 from txndb.ranges.command import (
     AbortCommand,
+    BorderCommand,
     BoundCommand,
+    CloseCommand,
     Command,
     DecideCommand,
     ForgetCommand,
+    FreezeCommand,
     IngestCommand,
+    MergeCommand,
     OnePhaseCommand,
     PrepareCommand,
     ResolveCommand,
@@ -56,27 +56,30 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.handover import encode_handover
 from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, RUN_MIN, SHARED, Item, are_ascending, items_of_keys
 from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
+from txndb.ranges.meter import Meter
 from txndb.ranges.outputs import Answer, Handle, Handover, Lost, Outbox, WakeIn
 from txndb.ranges.pages import Shelf
+from txndb.ranges.reading import Matcher, Reader
 from txndb.ranges.state import UNBOUNDED, Effect, Prepared, RangeState, Verdict
 from txndb.ranges.waits import Parked, Waits
-from txndb.storage import history, mvcc
-from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
+from txndb.storage import mvcc
 
-__all__ = ["Handle", "Handover", "Leadership", "Leaseholder"]
+__all__ = ["Handle", "Handover", "Leadership", "Leaseholder", "Matcher"]
 
 NEWEST: Final = Timestamp((1 << 63) - 1)
 LEASE_POLL_US: Final = 50_000
 REDISPATCH_US_MAX: Final = 20_000
-DEAD_PAIRS_MIN: Final = 256
-"""A scan that looked at so many pairs notes where it found deleted rows only."""
 PARTS_DIVIDED_MAX: Final = 8
 """Parts of one transaction that a split divides, in one step; of a larger one it waits for the end."""
 ASK_AFTER_US: Final = 1_000_000
 """A gateway that was heard about so recently is not asked."""
+LONG_US: Final = 3_000_000
+CLOSING_US: Final = 30_000_000
+"""Timestamps are closed for so long after somebody has read the past, whether anything is written or not."""
+_BORDER: Final = AttemptId(b"border")
+"""In place of an attempt, for proposals that concern the range itself."""
 
 Writing = OnePhaseCommand | PrepareCommand
-Matcher = Callable[[bytes], bool] | mvcc.Digester
 
 
 class Leadership(Protocol):
@@ -134,16 +137,25 @@ class Leaseholder:
         self.serving = False
         self.frozen = False
         """Leadership is being handed over: nothing is served any more in this term (L4)."""
+        self.meter = Meter(clock.source.monotonic_us())
+        self.writes_from_us = 0
+        """New writes wait until then: a snapshot under way must not be outrun (G8)."""
+        self._closing_until_us = 0
+        self._merging: Proposal | None = None
+        """A freeze or a merge that has not applied yet: nobody is served meanwhile."""
         self._leadership = leadership
         self._out = out
-        self._compile = compile_program
-        self._shelf = shelf if shelf is not None else Shelf()
+        self._reader = Reader(state, clock, compile_program, shelf if shelf is not None else Shelf())
         self._waits = Waits(clock.source, out)
         self._proposals: dict[int, Proposal] = {}
         self._by_attempt: dict[bytes, Proposal] = {}
         self._split: Proposal | None = None
         self._commit_waits: list[tuple[Timestamp, LockEntry | None, list[Handle], api.Response]] = []
-        self._handlers: dict[type, Callable[[Any, Handle], api.Response | None]] = {
+        self._handlers = self._request_handlers()
+        self._completions = self._completion_handlers()
+
+    def _request_handlers(self) -> dict[type, Callable[[Any, Handle], api.Response | None]]:
+        return {
             api.Get: self._on_get,
             api.Scan: self._on_scan,
             api.SnapshotGet: self._on_snapshot_get,
@@ -162,8 +174,14 @@ class Leaseholder:
             api.Ingest: self._on_ingest,
             api.Bound: self._on_bound,
             api.Loosen: self._on_loosen,
+            api.SetBorder: self._on_set_border,
+            api.Freeze: self._on_freeze,
+            api.Merge: self._on_merge,
+            api.Close: self._on_close,
         }
-        self._completions: dict[type, Callable[[Proposal, Effect], None]] = {
+
+    def _completion_handlers(self) -> dict[type, Callable[[Proposal, Effect], None]]:
+        return {
             OnePhaseCommand: self._complete_outcome,
             DecideCommand: self._complete_outcome,
             AbortCommand: self._complete_outcome,
@@ -173,6 +191,9 @@ class Leaseholder:
             SplitCommand: self._complete_plain,
             IngestCommand: self._complete_ingest,
             BoundCommand: self._complete_bound,
+            BorderCommand: self._complete_plain,
+            FreezeCommand: self._complete_plain,
+            MergeCommand: self._complete_merge,
         }
 
     # -- beginning and end of a term -----------------------------------------------------------------------
@@ -185,8 +206,8 @@ class Leaseholder:
         if wait_us > 0:
             self._out.append(WakeIn(wait_us))
             return False
-        if handover is not None and handover.generation not in (0, self.state.descriptor.generation):
-            handover = None  # a split applied in between: the locks are of other borders
+        if handover is not None and not handover.fits(self.state.descriptor):
+            handover = None  # a split or merge applied in between: the locks are of other borders
         self._adopt_records({e.attempt for e in handover.entries} if handover is not None else set())
         if handover is not None:
             self.read_ts = handover.read_ts
@@ -194,6 +215,7 @@ class Leaseholder:
                 self._adopt_handed(entry)
         else:
             self.read_ts = self._highest_read()
+        self.read_ts = max(self.read_ts, self.state.closed_ts)
         self.serving = True
         self._redispatch(self._waits.take_for_lease())
         return True
@@ -243,9 +265,8 @@ class Leaseholder:
         if not self.serving or self.frozen:
             return b""
         self.frozen = True
-        return encode_handover(
-            self.state.descriptor.generation, self.read_ts, list(self.locks.entries.values())
-        )
+        here = self.state.descriptor
+        return encode_handover(here.generation, self.read_ts, list(self.locks.entries.values()), here.end)
 
     def stop(self) -> None:
         """The term is over: everyone is answered (L4); what was proposed may yet commit."""
@@ -268,7 +289,7 @@ class Leaseholder:
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         """Answer a request now, or park it and return None; then `Host.answer` follows."""
-        if self.frozen:
+        if self.frozen or self._merging is not None or self.state.freeze is not None:
             return self._not_leading()
         if not self.serving or not self._leadership.clock_trusted():  # too early, or too unsure (L1, T1)
             self._until_lease(handle, request)
@@ -334,10 +355,17 @@ class Leaseholder:
             return None
         return self.state.prepares.get(attempt)
 
+    def is_at_long_work(self) -> bool:
+        """Whether a transaction would lose much with its locks: what can wait should not risk them."""
+        before = self.clock.earliest() - make_timestamp(LONG_US)
+        entries = self.locks.entries.values()
+        return any(len(one.points) > GET_KEYS_MAX or (one.spans and one.age[0] < before) for one in entries)
+
     def is_at_rest(self) -> bool:
         """Whether nothing is locked, proposed or waited for."""
         return (
             self.serving
+            and self.state.freeze is None
             and not self.locks.entries
             and not self._proposals
             and not self._commit_waits
@@ -536,7 +564,7 @@ class Leaseholder:
         if request.mode == FREE_ONLY:
             return self._get_free(request, entry, handle)
         items = items_of_keys(request.keys, request.mode)
-        gather = self._gather_run if items[0][1] is not None else self._gather
+        gather = self._reader.gather_run if items[0][1] is not None else self._reader.gather
         if len(items) >= RUN_MIN and request.mode == EXCLUSIVE and are_ascending(request.keys):
             if entry.has_many_points:
                 items = self.locks.in_one(entry, request.keys) or items
@@ -552,41 +580,11 @@ class Leaseholder:
         free = [key for key in request.keys if not self.locks.is_taken(entry, key)]
         if free and not self._acquire(entry, items_of_keys(free, EXCLUSIVE), handle, request):
             return None
-        found = self._gather(free, NEWEST)
+        found = self._reader.gather(free, NEWEST)
         if found is None:
             return api.ANSWER_TOO_LARGE
         values = dict(zip(free, found[0], strict=True))
         return api.Values(entry.token, [values.get(key) for key in request.keys], found[1])
-
-    def _gather(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
-        """Values as of `at` and the newest version among them; None as soon as they are too many bytes for an answer: a
-        thousand rows may be gigabytes."""
-        newest, size_bytes = 0, 0
-        values: list[bytes | None] = []
-        for key in keys:
-            value, version = mvcc.get(self.state.engine, key, at)
-            newest = max(newest, version)
-            values.append(value)
-            size_bytes += len(value) if value is not None else 0
-            if size_bytes > ANSWER_BYTES_MAX:
-                return None
-        return values, Timestamp(newest)
-
-    def _gather_run(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
-        """The same for consecutive keys: one walk instead of a look for each."""
-        page = mvcc.scan(
-            self.state.engine,
-            keys[0],
-            keys[-1] + b"\0",
-            at,
-            limit=len(keys) + 1,
-            bytes_max=ANSWER_BYTES_MAX + 1 + len(keys) * len(keys[0]),
-            examined_max=sys.maxsize,
-        )
-        if page.resume_key is not None:
-            return None
-        rows = dict(page.rows)
-        return [rows.get(key) for key in keys], Timestamp(page.max_version_ts)
 
     def _open(self, txn: api.TxnMeta, token: bytes, patient: bool = False) -> LockEntry | None:
         entry = self.locks.open(txn, token)
@@ -621,7 +619,7 @@ class Leaseholder:
         entry = self._open(request.txn, request.token, request.patient)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.start)
-        page = self._page(request, NEWEST)
+        page = self._reader.page(request, NEWEST)
         # The page is read first, so that only what it covers is locked; granted within this step, it still holds.
         start, end = request.start, request.end
         if page.resume:
@@ -643,75 +641,6 @@ class Leaseholder:
         if mode == EXCLUSIVE:
             items += [(key, None, EXCLUSIVE) for key, _ in page.rows]
         return items
-
-    def _page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
-        """A page of what is visible at a timestamp. Rows known to be deleted are passed at once."""
-        start, end, dead = request.start, request.end, self.state.dead
-        passed = dead.at(start, at) if dead.spans and not request.reverse else None
-        if passed is not None:
-            start = min(passed.end, end)
-            if start == end:
-                return api.Rows(b"", [], passed.newest, b"")
-        page = self._walk(request, start, at)
-        newest = Timestamp(page.max_version_ts)
-        if passed is not None:
-            newest = max(newest, passed.newest)
-        if not request.reverse and not request.program and (passed or page.examined >= DEAD_PAIRS_MIN):
-            live = page.rows[0][0] if page.rows else page.resume_key or end
-            if start < live and at >= self.state.max_applied_ts:  # nothing newer was passed by
-                dead.add(start, live, newest, page.examined - len(page.rows))
-        return api.Rows(b"", page.rows, newest, page.resume_key or b"")
-
-    def _walk(self, request: api.Scan | api.SnapshotScan, start: bytes, at: Timestamp) -> mvcc.ScanPage:
-        matches = self._compile(request.program) if request.program else None
-        monotonic_us = self.clock.source.monotonic_us
-        over_us = monotonic_us() + SCAN_PAGE_US_MAX
-        if isinstance(matches, mvcc.Digester):
-            return self._digest(matches, start, request.end, at, over_us)
-        predicate = None if matches is None else (lambda _, value: matches(value))
-        limit = min(request.limit or SCAN_PAGE_ROWS_MAX, SCAN_PAGE_ROWS_MAX)
-        return mvcc.scan(
-            self.state.engine,
-            start,
-            request.end,
-            at,
-            limit=limit,
-            bytes_max=SCAN_PAGE_BYTES_MAX,
-            reverse=request.reverse,
-            predicate=predicate,
-            is_over=lambda: monotonic_us() >= over_us,
-        )
-
-    def _digest(
-        self, digester: mvcc.Digester, start: bytes, end: bytes, at: Timestamp, over_us: int
-    ) -> mvcc.ScanPage:
-        """One pair in place of the rows: an empty key, and what the digester makes of them. Pages that were kept are
-        not walked again; what is walked is kept if it is the present."""
-        state, kept, monotonic_us = self.state, self.state.pages, self.clock.source.monotonic_us
-        take, answer = digester.start()
-        newest, examined = Timestamp(0), 0
-        quick = digester.rows_max == PAGE_ROWS_MAX
-        while True:
-            page = kept.at(start, end, at) if quick else None
-            if page is not None:
-                self._shelf.use(page)
-                rows, reached = page.rows, page.end
-                newest = max(newest, page.newest)
-            else:
-                found = mvcc.page(state.engine, start, kept.border(start, end), at, digester.rows_max)
-                rows, reached = found.rows, found.end
-                newest = max(newest, Timestamp(found.newest))
-                if (
-                    quick and reached < end and at >= state.max_applied_ts
-                ):  # pages of short spans would be many
-                    kept.keep(start, reached, Timestamp(found.newest), rows, self._shelf)
-            examined += PAGE_ROWS_MAX
-            start = reached
-            size = take(rows)
-            if start >= end:
-                return mvcc.ScanPage([(b"", answer())], newest, None, examined)
-            if size >= SCAN_PAGE_BYTES_MAX or examined >= SCAN_EXAMINED_MAX or monotonic_us() >= over_us:
-                return mvcc.ScanPage([(b"", answer())], newest, start, examined)
 
     def _before_snapshot(self, request: Any, handle: Handle) -> api.Response | bool:
         """T2, GC threshold, `read_ts`: True when the snapshot may look at its keys now."""
@@ -742,26 +671,8 @@ class Leaseholder:
                 if self._pending(entry, key, key + b"\0") is not None:
                     self._wait_for_part(entry, key, handle, request)
                     return None
-        found = self._gather(request.keys, at)
+        found = self._reader.gather(request.keys, at)
         return api.ANSWER_TOO_LARGE if found is None else api.Values(b"", found[0], Timestamp(0))
-
-    def _history(self, request: api.SnapshotScan, period: history.Period, end: bytes) -> api.Response:
-        """A page of versions. None is given once a deletion among them may have been collected (S1)."""
-        if period.since < self.state.gc_threshold:
-            return api.TOO_OLD
-        unchanged = not period.whole and self.state.max_applied_ts <= period.since
-        found, resume, first_at = (
-            ([], b"", request.at)
-            if unchanged
-            else history.page(
-                self.state.engine, request.start, end, request.at, period, request.limit or history.PAIRS_MAX
-            )
-        )
-        if not resume and end != request.end:
-            resume = end
-        return api.Rows(
-            b"", [], Timestamp(first_at), resume, versions=msgspec.msgpack.encode(found) if found else b""
-        )
 
     def _on_snapshot_scan(self, request: api.SnapshotScan, handle: Handle) -> api.Response | None:
         moved = self._moved_span(request.start, request.end)
@@ -780,10 +691,10 @@ class Leaseholder:
                 return None
             free_until = min(free_until, first)
         if request.period is not None:
-            return self._history(request, request.period, free_until)
+            return self._reader.history(request, request.period, free_until)
         if free_until == request.end:
-            return self._page(request, request.at)
-        page = self._page(msgspec.structs.replace(request, end=free_until), request.at)
+            return self._reader.page(request, request.at)
+        page = self._reader.page(msgspec.structs.replace(request, end=free_until), request.at)
         return page if page.resume else msgspec.structs.replace(page, resume=free_until)
 
     def _pending(self, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
@@ -854,6 +765,15 @@ class Leaseholder:
             self._waits.for_time(wait_us, handle, request)
         return wait_us > 0
 
+    def _is_held_back(self, handle: Handle, request: api.Request) -> bool:
+        """Park a write whose turn has not come."""
+        wait_us = self.writes_from_us - self.clock.source.monotonic_us()
+        if wait_us > 0:
+            self._waits.for_time(wait_us, handle, request)
+        else:
+            self.writes_from_us = 0
+        return wait_us > 0
+
     def _covered(self, entry: LockEntry, locks: list[api.Span], writes: list[api.Write]) -> bool:
         """The token covers every span read, and every key to be written is locked exclusively (R3, K2)."""
         for start, end in locks:
@@ -892,6 +812,8 @@ class Leaseholder:
             return api.Wounded("its locks do not cover what it commits", request.anchor)
         if self._split is not None and self._cut() is not None:
             self._waits.for_split(handle, request)
+            return None
+        if self.writes_from_us and self._is_held_back(handle, request):
             return None
         if isinstance(request, api.Prepare) and request.staged:
             return entry, UNBOUNDED
@@ -1004,7 +926,7 @@ class Leaseholder:
             self._waits.for_split(handle, request)
             return None
         at = request.at or self._bound(Timestamp(0))
-        if self._waits_for(at, handle, request):
+        if self._waits_for(at, handle, request) or self._is_held_back(handle, request):
             return None
         generation = self.state.descriptor.generation
         if request.at:
@@ -1154,7 +1076,75 @@ class Leaseholder:
         if not descriptor.contains(request.key):
             return api.Moved([descriptor])
         size = sum(self.state.engine.approximate_bytes(start, end) for start, end in self.state.spans()[-1:])
-        return api.Description(descriptor, self.state.replica_id, size)
+        return api.Description(
+            descriptor, self.state.replica_id, max(size, self.state.weight_bytes), self.meter.load
+        )
+
+    # -- closed timestamps ---------------------------------------------------------------------------------
+
+    def _on_close(self, request: api.Close, handle: Handle) -> api.Response | None:
+        now_us = self.clock.source.monotonic_us()
+        began, self._closing_until_us = self._closing_until_us < now_us, now_us + CLOSING_US
+        if began:
+            self.close_timestamp()
+        return api.Ok()
+
+    def wants_closing(self) -> bool:
+        """Whether there are followers, and anything was written or somebody reads the past."""
+        state = self.state
+        if self._closing_until_us and self._closing_until_us < self.clock.source.monotonic_us():
+            self._closing_until_us = 0
+        wanted = state.max_applied_ts > state.closed_ts or bool(self._closing_until_us)
+        return wanted and len(state.descriptor.replicas) > 1
+
+    def close_timestamp(self) -> None:
+        """Let followers serve the past (G15). Whatever has its bound stands before this in the log, and what is closed
+        needs no commit wait any more (T3)."""
+        state = self.state
+        if self.may_change() and self._leadership.clock_trusted():
+            at = Timestamp(self.clock.earliest() - 1)
+            self._leadership.propose(CloseCommand(self.term, state.descriptor.generation, at))
+            self.read_ts = max(self.read_ts, at)
+
+    # -- merges --------------------------------------------------------------------------------------------
+    # Both sides are without a lock when they are joined. So no token outlives a merge: the halves of an earlier split
+    # share theirs, and one that lives in the left would vouch for locks that were lost in the right (K1).
+
+    def may_change(self) -> bool:
+        """Whether it serves, and neither its lease nor its borders are about to change."""
+        busy = self.frozen or self._merging or self._split or self.state.freeze
+        return self.serving and not busy
+
+    def _on_set_border(self, request: api.SetBorder, handle: Handle) -> api.Response | None:
+        here = self.state.descriptor
+        if not here.contains(request.key):
+            return api.Moved([here])
+        if here.start != request.key or here.loose == request.loose:
+            return api.Ok()
+        self._propose(BorderCommand(self.term, here.generation, request.loose), _BORDER, None, handle)
+        return None
+
+    def _on_freeze(self, request: api.Freeze, handle: Handle) -> api.Response | None:
+        here = self.state.descriptor
+        if not self.is_at_rest() or not here.loose:
+            return api.Moved([])
+        command = FreezeCommand(self.term, here.generation, request.left, self.read_ts)
+        self._merging = self._propose(command, _BORDER, None, handle)
+        return None
+
+    def _on_merge(self, request: api.Merge, handle: Handle) -> api.Response | None:
+        here, right = self.state.descriptor, request.right
+        if here != request.left:
+            return api.Moved([here])
+        if right is None:
+            self._propose(BorderCommand(self.term, here.generation, here.loose), _BORDER, None, handle)
+        elif self.is_at_rest() and here.may_merge(right):
+            self._merging = self._propose(
+                MergeCommand(self.term, here.generation, right), _BORDER, None, handle
+            )
+        else:
+            return api.Moved([])
+        return None
 
     # -- splits --------------------------------------------------------------------------------------------
 
@@ -1163,7 +1153,11 @@ class Leaseholder:
         if not descriptor.contains(request.key):
             return api.Moved([descriptor])
         if request.key == descriptor.start:
-            return api.Ok()
+            return (
+                api.Ok() if request.loose else self._on_set_border(api.SetBorder(request.key, False), handle)
+            )
+        if descriptor.outgoing:
+            return api.Moved([])  # not while it is joint, which ends by itself (G7)
         if request.key < META_END:
             return api.Refused("0A000", "the index of ranges must stay in one range")
         if self._split is not None:
@@ -1174,7 +1168,9 @@ class Leaseholder:
                 self._waits.for_end_of(AttemptId(attempt), handle, request)
                 return None
         replicas = tuple(make_replica_id(node_of(r), 1) for r in descriptor.replicas)
-        command = SplitCommand(self.term, descriptor.generation, request.key, request.right_id, replicas)
+        command = SplitCommand(
+            self.term, descriptor.generation, request.key, request.right_id, replicas, request.loose
+        )
         split_id = AttemptId(b"split" + request.right_id.to_bytes(8, "big"))
         self._split = self._propose(command, split_id, None, handle)
         self._withdraw_right_of(request.key, api.Moved([]))
@@ -1214,6 +1210,8 @@ class Leaseholder:
             del self._by_attempt[proposal.attempt]
         if effect.term != self.term or effect.verdict is Verdict.OTHER_TERM:
             raise InternalError("a proposal of this term was replaced while the leader still leads")
+        if proposal is self._merging:
+            self._merging = None
         if effect.verdict is Verdict.OTHER_GENERATION:
             self._on_rejected(proposal)
         else:
@@ -1312,6 +1310,12 @@ class Leaseholder:
             entry.state = EntryState.COMMITTING
             entry.bound = at or entry.bound or Timestamp(1)
         self._after_commit_wait(at, entry, proposal.handles, api.Resolved(descriptor.start, descriptor.end))
+
+    def _complete_merge(self, proposal: Proposal, effect: Effect) -> None:
+        self.read_ts = max(
+            self.read_ts, effect.read_ts
+        )  # nothing is written below what the right showed (R2)
+        self._complete_plain(proposal, effect)
 
     def _complete_plain(self, proposal: Proposal, effect: Effect) -> None:
         self._answer_all(proposal.handles, api.Ok())

@@ -20,15 +20,22 @@ Handle = Any
 
 class Handover:
     """Locks and `read_ts` for exactly one term: of a split's right half on the same node (R1), or of the leader before,
-    whose descriptor then had this generation (L4; 0: a split's)."""
+    whose descriptor then had this generation and end (L4; 0: a split's)."""
 
-    __slots__ = ("entries", "generation", "read_ts", "term")
+    __slots__ = ("end", "entries", "generation", "read_ts", "term")
 
-    def __init__(self, term: int, read_ts: Timestamp, entries: list[LockEntry], generation: int = 0) -> None:
+    def __init__(
+        self, term: int, read_ts: Timestamp, entries: list[LockEntry], generation: int = 0, end: bytes = b""
+    ) -> None:
         self.term = term
         self.read_ts = read_ts
         self.entries = entries
         self.generation = generation
+        self.end = end
+
+    def fits(self, descriptor: RangeDescriptor) -> bool:
+        """Whether the range still has the borders that this was made for."""
+        return self.generation in (0, descriptor.generation) or self.end == descriptor.end
 
 
 class Answer(NamedTuple):
@@ -78,5 +85,33 @@ class Collected(NamedTuple):
     effect: Effect
 
 
-Output = Answer | Lost | WakeIn | RaftReady | Serves | Redescribed | Born | Collected
+class Swallowed(NamedTuple):
+    """A merge applied: the right range's replica ends at once."""
+
+    right: RangeDescriptor
+
+
+class Stranded(NamedTuple):
+    """The state cannot follow the log: a snapshot must take its place."""
+
+
+class ToSum(NamedTuple):
+    """Compute the checksum of `effect.pairs`."""
+
+    effect: Effect
+
+
+Output = (
+    Answer
+    | Lost
+    | WakeIn
+    | RaftReady
+    | Serves
+    | Redescribed
+    | Born
+    | Collected
+    | Swallowed
+    | Stranded
+    | ToSum
+)
 Outbox = list[Output]

@@ -28,20 +28,35 @@ from txndb.ranges.command import (
     Command,
     GcCommand,
     IngestCommand,
+    MergeCommand,
     OnePhaseCommand,
     OutcomeGcCommand,
     PrepareCommand,
     encode_command,
 )
-from txndb.ranges.descriptor import make_replica_id
+from txndb.ranges.descriptor import make_replica_id, node_of
 from txndb.ranges.handover import decode_handover
 from txndb.ranges.leaseholder import Handle, Handover, Leaseholder, Matcher
-from txndb.ranges.outputs import Born, Collected, Outbox, RaftReady, Redescribed, Serves
+from txndb.ranges.outputs import (
+    Born,
+    Collected,
+    Outbox,
+    RaftReady,
+    Redescribed,
+    Serves,
+    Stranded,
+    Swallowed,
+    ToSum,
+)
 from txndb.ranges.pages import Shelf
-from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState
+from txndb.ranges.reading import Reader
+from txndb.ranges.stale import read_closed
+from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict
 
 QUIESCE_TICKS = 40
 """So many ticks of its store without a request or an entry, and a range may sleep."""
+PAUSE_US_MAX = 500_000
+"""Writes that are slowed down are no further apart."""
 
 
 def brings_data(command: Command) -> bool:
@@ -57,7 +72,7 @@ def brings_data(command: Command) -> bool:
 class Room:
     """What a node has room for: shared by its replicas, kept by who looks at the disk (P1)."""
 
-    __slots__ = ("for_entries", "is_left", "pages")
+    __slots__ = ("absent", "for_entries", "is_left", "pages")
 
     def __init__(self) -> None:
         self.is_left = True
@@ -67,6 +82,8 @@ class Room:
         wrote to the last byte could not start again."""
         self.pages = Shelf()
         """In memory: rows as scans found them."""
+        self.absent: set[NodeId] = set()
+        """Members out of reach: no range stays awake for them."""
 
 
 class Replica:
@@ -95,6 +112,10 @@ class Replica:
         """What is to be done, in order; the driver takes it after each step."""
         self.peers_full = False
         """Most replicas have no room for data: what was proposed all the same would never commit, nor what follows."""
+        self.proposed_bytes = 0
+        self.pace_bytes_per_s = 0
+        """How fast the log may grow while a snapshot is under way (G8); 0: at any rate."""
+        raft.farewell = self._farewell
         self._room = room
         self._clock = clock
         self._compile = compile_program
@@ -107,7 +128,12 @@ class Replica:
             # What ends a transaction that is under way must get through.
             whose = "the disks of most replicas are" if self._room.is_left else "the node's disk is"
             raise DiskFullError(f"{whose} full: no writes are taken until there is room again")
-        index = self.raft.propose(encode_command(command), self._clock.source.monotonic_us())
+        data, now_us = encode_command(command), self._clock.source.monotonic_us()
+        index = self.raft.propose(data, now_us)
+        self.proposed_bytes += len(data)
+        if self.pace_bytes_per_s and self.leaseholder is not None and brings_data(command):
+            pause_us = len(data) * 1_000_000 // self.pace_bytes_per_s
+            self.leaseholder.writes_from_us = now_us + min(pause_us, PAUSE_US_MAX)
         self.out.append(RaftReady())
         return index
 
@@ -137,6 +163,8 @@ class Replica:
         self.idle_ticks = 0
         leaseholder = self.leaseholder
         if leaseholder is None:
+            if (answer := self.read_closed(request)) is not None:
+                return answer
             self.wake()  # who asks here did not find the leader: it may be gone
             descriptor = self.state.descriptor if self.state is not None else None
             return api.NotLeaseholder(self.range_id, self.leader, False, descriptor)
@@ -144,7 +172,17 @@ class Replica:
             return self._on_transfer(leaseholder, request)
         if isinstance(request, api.AddReplica):
             return self._on_add_replica(leaseholder, request)
+        meter = leaseholder.meter
+        meter.requests += 1
+        if meter.samples is not None:
+            meter.sample(request)
         return leaseholder.handle(request, handle)
+
+    def read_closed(self, request: api.Request) -> api.Response | None:
+        """Answer a read of the past without a lease, if this replica can (G15)."""
+        if self.state is None or not isinstance(request, api.SnapshotGet | api.SnapshotScan):
+            return None
+        return read_closed(Reader(self.state, self._clock, self._compile, self._room.pages), request)
 
     def step(self, message: AnyMessage) -> None:
         """A Raft message from a peer."""
@@ -170,7 +208,8 @@ class Replica:
         """An idle range that is replicated everywhere stops its heartbeats; it has no lease then (L3)."""
         leaseholder = self.leaseholder
         if leaseholder is not None and len(self.raft.config.voters) > 1 and leaseholder.is_at_rest():
-            if self.raft.quiesce():
+            absent = [one for one in self.raft.config.members if node_of(one) in self._room.absent]
+            if self.raft.quiesce(absent):
                 self.out.append(RaftReady())
 
     def tick(self, now_us: int) -> None:
@@ -202,9 +241,8 @@ class Replica:
         if leaseholder is not None and (not leads or leaseholder.term != soft.term):
             self.leaseholder = None
             leaseholder.stop()
-        if leads and self.leaseholder is None:
-            if self.state is None:
-                raise InternalError(f"range {self.range_id}: a replica without state leads")
+        # It may have lost its state, and the lead with it, while this was made durable.
+        if leads and self.leaseholder is None and self.state is not None:
             self.leaseholder = Leaseholder(
                 self, self.out, self.state, self._clock, soft.term, self._compile, self._room.pages
             )
@@ -218,8 +256,15 @@ class Replica:
         effects = state.apply(entries)
         leaseholder = self.leaseholder
         for effect in effects:
+            if effect.verdict is Verdict.NO_NEIGHBOUR:
+                self.out.append(Stranded())
+                return
             if effect.right is not None:
                 self._on_split(leaseholder, effect)
+            elif effect.pairs is not None:
+                self.out.append(ToSum(effect))
+            elif type(effect.command) is MergeCommand and effect.verdict is Verdict.APPLIED:
+                self.out.append(Swallowed(effect.command.right))
             if leaseholder is not None:
                 leaseholder.on_applied(effect)
                 if isinstance(effect.command, GcCommand | OutcomeGcCommand):
@@ -252,10 +297,33 @@ class Replica:
 
     # -- administration ------------------------------------------------------------------------------------
 
+    def lose_state(self) -> None:
+        """Its data goes, or is another replica's now: it serves nobody from here on."""
+        self.raft.lose_state()
+        self.forget_state()
+        self.out.append(RaftReady())
+
+    def forget_state(self) -> None:
+        """The engine is about to hold something else."""
+        leaseholder, self.leaseholder, self.state = self.leaseholder, None, None
+        if leaseholder is not None:
+            leaseholder.stop()
+
+    def reconfigure(self, config: Config) -> None:
+        """Propose other members. Raises `NotLeader` or `ProposalDropped` where that cannot be now."""
+        self.idle_ticks = 0
+        try:
+            self.raft.propose_config(config, self._clock.source.monotonic_us())
+        finally:
+            self.out.append(RaftReady())  # it has woken up in any case
+
+    def _farewell(self) -> bytes:
+        return self.leaseholder.freeze() if self.leaseholder is not None else b""
+
     def _on_transfer(self, leaseholder: Leaseholder, request: api.TransferLease) -> api.Response:
         state = leaseholder.state
         target = state.descriptor.replica_on(request.target)
-        if target is None or target == self.replica_id:
+        if target is None or target == self.replica_id or target not in self.raft.config.voters:
             return api.Ok()
         self.raft.transfer(target, self._clock.source.monotonic_us(), leaseholder.freeze)
         self.out.append(RaftReady())
@@ -269,13 +337,12 @@ class Replica:
             return api.Moved([descriptor])
         if descriptor.replica_on(request.node) is not None:
             return api.Ok()
-        if sorted(descriptor.replicas) != list(self.raft.config.voters):
+        if descriptor.config != self.raft.config or descriptor.is_changing or not leaseholder.may_change():
             # A change is in the log, and perhaps committed, but not applied here yet: the next one starts from there.
             return api.Ok()
         added = make_replica_id(NodeId(request.node), descriptor.next_sequence)
         voters = tuple(sorted((*descriptor.replicas, added)))
-        self.raft.propose_config(Config(voters), self._clock.source.monotonic_us())
-        self.out.append(RaftReady())
+        self.reconfigure(Config(voters))
         return api.Ok()
 
     def validate(self) -> None:

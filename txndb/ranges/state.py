@@ -9,6 +9,7 @@ Invariants (checked by `validate`):
 2. A command of another term or generation changes nothing (rule C1).
 3. An attempt has at most one outcome; a decision applies only while its prepare record exists (rule M5).
 4. A prepare record's writes lie inside the descriptor.
+5. A frozen range has no prepare or decision record, and no command changes it but the thaw (rule G14).
 
 It does not know locks, leases or time. Driven by `txndb.ranges.replica`.
 """
@@ -17,8 +18,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator, Sequence
+from itertools import chain
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import InternalError
 from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
@@ -27,21 +30,27 @@ from txndb.ranges import keys
 from txndb.ranges.api import ABORTED, COMMITTED, TxnMeta, Write
 from txndb.ranges.command import (
     AbortCommand,
+    BorderCommand,
     BoundCommand,
+    ChecksumCommand,
+    CloseCommand,
     Command,
     DecideCommand,
     ForgetCommand,
+    FreezeCommand,
     GcCommand,
     IngestCommand,
+    MergeCommand,
     OnePhaseCommand,
     OutcomeGcCommand,
     PrepareCommand,
     ResolveCommand,
     SplitCommand,
+    ThawCommand,
     decode_command,
 )
 from txndb.ranges.deadspans import DeadSpans
-from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.descriptor import FIRST_NEIGHBOUR, RangeDescriptor
 from txndb.ranges.pages import KeptPages
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
@@ -157,11 +166,23 @@ class Applied(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Settings(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The cold part: the descriptor and the two thresholds."""
+    """The cold part: the descriptor and the thresholds."""
 
     descriptor: RangeDescriptor
     outcome_gc_ts: Timestamp
     gc_threshold: Timestamp
+    closed_ts: Timestamp = Timestamp(0)
+    freeze: FreezeCommand | None = None
+
+
+class Absence(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Stands in the engine in place of a replica's state. Since cluster version 3."""
+
+    replica_id: ReplicaId
+    partial: RangeDescriptor | None = None
+    """Pieces of a snapshot may lie in these spans (G8)."""
+    swallowed: bool = False
+    """Its left neighbour has its data, and its tombstone is still to be written (P3)."""
 
 
 class Verdict(enum.IntEnum):
@@ -173,6 +194,8 @@ class Verdict(enum.IntEnum):
     OUTCOME_EXISTS = 3
     TOO_OLD = 4
     NO_RECORD = 5
+    NO_NEIGHBOUR = 6
+    """A merge found no frozen range here: this replica cannot go on without a snapshot."""
 
 
 class Effect(msgspec.Struct, frozen=True, gc=False):
@@ -190,6 +213,10 @@ class Effect(msgspec.Struct, frozen=True, gc=False):
     """What a resolve has made visible, or dropped."""
     resume_after: bytes = b""
     """Of outcomes: the last attempt looked at, of those anchored at `resume`."""
+    read_ts: Timestamp = Timestamp(0)
+    """Of a merge: up to where the right range was read."""
+    pairs: Iterator[tuple[bytes, bytes]] | None = None
+    """For a checksum: the state at this entry."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -198,6 +225,7 @@ _decode_prepare = msgspec.msgpack.Decoder(PrepareRecord).decode
 _decode_decision = msgspec.msgpack.Decoder(DecisionRecord).decode
 _decode_applied = msgspec.msgpack.Decoder(Applied).decode
 _decode_settings = msgspec.msgpack.Decoder(Settings).decode
+_READ_THE_ENGINE = (GcCommand, OutcomeGcCommand, ChecksumCommand)
 
 
 class RangeState:
@@ -216,6 +244,8 @@ class RangeState:
         self.range_id = settings.descriptor.range_id
         self.outcome_gc_ts = settings.outcome_gc_ts
         self.gc_threshold = settings.gc_threshold
+        self.closed_ts = settings.closed_ts
+        self.freeze = settings.freeze
         self.applied_index = applied.index
         self.applied_term = applied.term
         self.max_applied_ts = applied.max_applied_ts
@@ -227,22 +257,12 @@ class RangeState:
         """The size of all pairs, when somebody last looked."""
         self.unweighed_bytes = 0
         """Bytes applied since then, below zero while there is no need to look again."""
+        self.size_bytes = 0
+        """For people: its weight, and all that was applied since."""
         self._fresh_outcomes: dict[bytes, OutcomeRecord] = {}
         """By key, outcomes in the batch that is being built; the engine does not show them yet."""
-        prefix = keys.prepare_prefix(self.range_id)
-        for key, value in engine.iterate(prefix, keys.prefix_end(prefix)):
-            record = _decode_prepare(value)
-            prepared = self.prepares.setdefault(record.txn.attempt, Prepared(record))
-            number = keys.decode_prepare_part(key)
-            if number == keys.BOUND_PART:
-                prepared.fix(record.bound)
-            else:
-                prepared.add(number, record.writes)
         self.decisions: dict[bytes, DecisionRecord] = {}
-        prefix = keys.decision_prefix(self.range_id)
-        for _, value in engine.iterate(prefix, keys.prefix_end(prefix)):
-            decision = _decode_decision(value)
-            self.decisions[decision.attempt] = decision
+        self._load_records()
         self._handlers = {
             OnePhaseCommand: self._on_one_phase,
             PrepareCommand: self._on_prepare,
@@ -255,7 +275,28 @@ class RangeState:
             OutcomeGcCommand: self._on_outcome_gc,
             IngestCommand: self._on_ingest,
             BoundCommand: self._on_bound,
+            FreezeCommand: self._on_freeze,
+            ThawCommand: self._on_thaw,
+            MergeCommand: self._on_merge,
+            BorderCommand: self._on_border,
+            CloseCommand: self._on_close,
+            ChecksumCommand: self._on_checksum,
         }
+
+    def _load_records(self) -> None:
+        prefix = keys.prepare_prefix(self.range_id)
+        for key, value in self.engine.iterate(prefix, keys.prefix_end(prefix)):
+            record = _decode_prepare(value)
+            prepared = self.prepares.setdefault(record.txn.attempt, Prepared(record))
+            number = keys.decode_prepare_part(key)
+            if number == keys.BOUND_PART:
+                prepared.fix(record.bound)
+            else:
+                prepared.add(number, record.writes)
+        prefix = keys.decision_prefix(self.range_id)
+        for _, value in self.engine.iterate(prefix, keys.prefix_end(prefix)):
+            decision = _decode_decision(value)
+            self.decisions[decision.attempt] = decision
 
     @classmethod
     def load(cls, engine: Engine, range_id: RangeId) -> RangeState | None:
@@ -285,17 +326,20 @@ class RangeState:
                 )
             self.applied_index, self.applied_term = entry.index, entry.term
             if entry.kind == KIND_CONFIG:
-                self._set_replicas(batch, Config.decode(entry.data).voters)
+                self._set_config(batch, Config.decode(entry.data))
                 effects.append(Effect(entry.index, entry.term, None, Verdict.APPLIED))
             elif not entry.data:
                 effects.append(Effect(entry.index, entry.term, None, Verdict.APPLIED))
             else:
                 command = decode_command(entry.data)
-                if isinstance(command, GcCommand | OutcomeGcCommand) and batch.ops:
+                if isinstance(command, _READ_THE_ENGINE) and batch.ops:
                     # These read what earlier entries wrote: with one batch boundary for all replicas, they read alike.
                     self._write_out(batch, entry.index - 1)
                     batch = WriteBatch()
                 effects.append(self._apply_command(batch, entry, command))
+                if effects[-1].verdict is Verdict.NO_NEIGHBOUR:
+                    self.applied_index -= 1
+                    break
                 if isinstance(command, OutcomeGcCommand):  # what it collects is not there for the next entry
                     self._write_out(batch, entry.index)
                     batch = WriteBatch()
@@ -307,29 +351,32 @@ class RangeState:
         batch.put(keys.applied_key(self.range_id), _encode(applied))
         self.engine.write(batch)
         self.unweighed_bytes += batch.bytes
+        self.size_bytes += batch.bytes
         self._fresh_outcomes.clear()
 
     def _apply_command(self, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
         if command.term != entry.term:
             return Effect(entry.index, entry.term, command, Verdict.OTHER_TERM)
-        if command.generation != self.descriptor.generation:
+        frozen = self.freeze is not None and not isinstance(command, ThawCommand)
+        if command.generation != self.descriptor.generation or frozen:
             return Effect(entry.index, entry.term, command, Verdict.OTHER_GENERATION)
         handler = self._handlers[type(command)]
         return handler(batch, entry, command)  # type: ignore[operator,no-any-return]
 
-    def _put_settings(self, batch: WriteBatch) -> None:
-        settings = Settings(self.descriptor, self.outcome_gc_ts, self.gc_threshold)
-        batch.put(keys.settings_key(self.range_id), _encode(settings))
+    def _settings(self) -> Settings:
+        return Settings(self.descriptor, self.outcome_gc_ts, self.gc_threshold, self.closed_ts, self.freeze)
 
-    def _set_replicas(self, batch: WriteBatch, voters: tuple[ReplicaId, ...]) -> None:
-        old = self.descriptor
-        if old.replicas == voters:
-            return
-        sequence = max(old.next_sequence, *(1 + keys.sequence_of(v) for v in voters))
-        self.descriptor = msgspec.structs.replace(
-            old, replicas=voters, generation=old.generation + 1, next_sequence=sequence
-        )
+    def _put_settings(self, batch: WriteBatch) -> None:
+        batch.put(keys.settings_key(self.range_id), _encode(self._settings()))
+
+    def redescribe(self, batch: WriteBatch, descriptor: RangeDescriptor) -> None:
+        """Have another descriptor from this batch on (G7)."""
+        self.descriptor = descriptor
         self._put_settings(batch)
+
+    def _set_config(self, batch: WriteBatch, config: Config) -> None:
+        if config != self.descriptor.config:
+            self.redescribe(batch, self.descriptor.with_config(config))
 
     def _write_versions(self, batch: WriteBatch, writes: Sequence[Write], at: Timestamp) -> None:
         if writes:
@@ -506,14 +553,22 @@ class RangeState:
 
     def _on_split(self, batch: WriteBatch, entry: Entry, command: SplitCommand) -> Effect:
         left = self.descriptor
-        if not left.start < command.cut < left.end:
+        if not left.start < command.cut < left.end or left.outgoing:
             return Effect(entry.index, entry.term, command, Verdict.OTHER_GENERATION)
         generation = left.generation + 1
         right = RangeDescriptor(
-            command.right_id, command.cut, left.end, command.right_replicas, generation, left.next_sequence
+            command.right_id,
+            command.cut,
+            left.end,
+            command.right_replicas,
+            generation,
+            left.next_sequence,
+            loose=command.loose,
+            neighbour=left.neighbour,
         )
-        self.descriptor = msgspec.structs.replace(left, end=command.cut, generation=generation)
-        self._put_settings(batch)
+        self.unweighed_bytes = max(self.unweighed_bytes, 0)
+        neighbour = left.neighbour and right.range_id
+        self.redescribe(batch, replace(left, end=command.cut, generation=generation, neighbour=neighbour))
         for attempt, prepared in list(self.prepares.items()):
             self._divide_prepare(batch, AttemptId(attempt), prepared, command)
         for decision in [d for d in self.decisions.values() if d.anchor >= command.cut]:
@@ -522,7 +577,7 @@ class RangeState:
             batch.put(keys.decision_key(command.right_id, decision.attempt), _encode(decision))
         mine = next((r for r in right.replicas if keys.same_node(r, self.replica_id)), None)
         if mine is None:
-            # Added after the split, from a snapshot of before it: the right half has no replica on this node.
+            # A learner, or added after the split from a snapshot of before it: the right half has no replica here.
             for start, end in keys.replicated_spans(right):
                 batch.delete_range(start, end)
             return Effect(entry.index, entry.term, command, Verdict.APPLIED)
@@ -531,7 +586,7 @@ class RangeState:
 
     def _put_right(self, batch: WriteBatch, right: RangeDescriptor, mine: ReplicaId) -> None:
         """What the right half begins with, beside its share of the records (R1, T4)."""
-        settings = Settings(right, self.outcome_gc_ts, self.gc_threshold)
+        settings = Settings(right, self.outcome_gc_ts, self.gc_threshold, self.closed_ts)
         batch.put(keys.settings_key(right.range_id), _encode(settings))
         applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, self.max_applied_ts)
         batch.put(keys.applied_key(right.range_id), _encode(applied))
@@ -560,6 +615,57 @@ class RangeState:
         if not prepared.parts:
             del self.prepares[attempt]
             self._drop_bound(batch, attempt, prepared)
+
+    def _on_border(self, batch: WriteBatch, entry: Entry, command: BorderCommand) -> Effect:
+        self.redescribe(
+            batch, replace(self.descriptor, loose=command.loose, generation=command.generation + 1)
+        )
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+    def _on_freeze(self, batch: WriteBatch, entry: Entry, command: FreezeCommand) -> Effect:
+        if self.prepares or self.decisions or not command.left.may_merge(self.descriptor):
+            return Effect(entry.index, entry.term, command, Verdict.OTHER_GENERATION)
+        self.freeze = command
+        self.redescribe(batch, replace(self.descriptor, generation=command.generation + 1))
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+    def _on_thaw(self, batch: WriteBatch, entry: Entry, command: ThawCommand) -> Effect:
+        self.freeze = None
+        self.redescribe(batch, replace(self.descriptor, generation=command.generation + 1))
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+    def _on_merge(self, batch: WriteBatch, entry: Entry, command: MergeCommand) -> Effect:
+        """Versions and outcomes are where they belong already: they go by their keys (R2)."""
+        left, right = self.descriptor, command.right
+        other = RangeState.load(self.engine, right.range_id)
+        if other is None or other.freeze is None or other.descriptor != right:
+            return Effect(entry.index, entry.term, command, Verdict.NO_NEIGHBOUR)
+        self.max_applied_ts = max(self.max_applied_ts, other.max_applied_ts)
+        self.outcome_gc_ts = max(self.outcome_gc_ts, other.outcome_gc_ts)
+        self.gc_threshold = max(self.gc_threshold, other.gc_threshold)
+        self.closed_ts = max(self.closed_ts, other.closed_ts)
+        merged = replace(
+            left,
+            end=right.end,
+            generation=max(left.generation, right.generation) + 1,
+            next_sequence=max(left.next_sequence, right.next_sequence),
+            neighbour=right.neighbour or FIRST_NEIGHBOUR,
+        )
+        self.redescribe(batch, merged)
+        # What scans found there before a split is long out of date.
+        self.dead.on_writes(right.start, right.end)
+        self.pages.on_writes(right.start, right.end)
+        self.unweighed_bytes = 0
+        put_absence(batch, right.range_id, Absence(other.replica_id, swallowed=True))
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED, read_ts=other.freeze.read_ts)
+
+    def _on_close(self, batch: WriteBatch, entry: Entry, command: CloseCommand) -> Effect:
+        self.closed_ts = max(self.closed_ts, command.at)
+        self._put_settings(batch)
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+    def _on_checksum(self, batch: WriteBatch, entry: Entry, command: ChecksumCommand) -> Effect:
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED, pairs=self.pairs())
 
     def _on_gc(self, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
         if command.threshold > self.gc_threshold:
@@ -619,8 +725,16 @@ class RangeState:
         """The engine spans that a snapshot of this range carries, beside the applied state."""
         return keys.replicated_spans(self.descriptor)
 
+    def pairs(self) -> Iterator[tuple[bytes, bytes]]:
+        """All that replicas must agree on, as it is now, whenever it is read. Settings are encoded anew: each release
+        stores the fields that it knows."""
+        own = _encode((self._settings(), self.applied_index, self.applied_term, self.max_applied_ts))
+        return chain([(b"", own)], *[self.engine.iterate(start, end) for start, end in self.spans()])
+
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""
+        if self.freeze is not None and (self.prepares or self.decisions):
+            raise InternalError(f"invariant 5: range {self.range_id} is frozen with a transaction in it")
         for record in self.prepares.values():
             for key, _ in record.writes:
                 if not self.descriptor.contains(key):
@@ -642,6 +756,37 @@ def birth_batch(
     applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, max_applied_ts)
     batch.put(keys.applied_key(descriptor.range_id), _encode(applied))
     batch.put(keys.replica_key(descriptor.range_id), replica_id.to_bytes(8, "big"))
+
+
+def delete_records(batch: WriteBatch, descriptor: RangeDescriptor) -> None:
+    """Delete what a snapshot of the range would carry."""
+    for start, end in keys.replicated_spans(descriptor):
+        batch.delete_range(start, end)
+
+
+def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
+    """Delete whatever the engine holds of a range, whole or in pieces."""
+    settings, absence = engine.get(keys.settings_key(range_id)), read_absence(engine, range_id)
+    if settings is not None:
+        delete_records(batch, _decode_settings(settings).descriptor)
+    if absence is not None and absence.partial is not None:
+        delete_records(batch, absence.partial)
+        put_absence(batch, range_id, Absence(absence.replica_id))
+    for key in keys.state_keys(range_id):
+        batch.delete(key)
+
+
+def put_absence(batch: WriteBatch, range_id: RangeId, absence: Absence) -> None:
+    """From this batch on the engine has no state of a replica, and says so."""
+    for key in keys.state_keys(range_id):
+        batch.delete(key)
+    batch.put(keys.absence_key(range_id), _encode(absence))
+
+
+def read_absence(engine: Engine, range_id: RangeId) -> Absence | None:
+    """What `put_absence` wrote."""
+    value = engine.get(keys.absence_key(range_id))
+    return None if value is None else msgspec.msgpack.decode(value, type=Absence)
 
 
 def read_settings(data: bytes) -> Settings:

@@ -107,6 +107,8 @@ class ServerBody:
         self._data = data
         self._event = event
         self._fatal = fatal
+        self.has_peers: Callable[[], bool] = bool
+        """Whether others could rebuild what this node holds."""
         self.log_disk: Disk = self._open_disk()
 
     def open_engine(self) -> Engine:
@@ -133,6 +135,8 @@ class ServerBody:
         self._event(message)
 
     def fatal(self, error: BaseException) -> None:
+        if isinstance(error, CorruptionError) and self._data is not None and self.has_peers():
+            self._data.quarantine(error.message)
         self._fatal(error)
 
     async def close(self) -> None:

@@ -46,6 +46,9 @@ class NoPeers:
     def set_address(self, node: NodeId, address: str) -> None:
         return
 
+    def forget(self, node: NodeId) -> None:
+        return
+
     def reachable_us(self, node: NodeId) -> int:
         return 0
 

@@ -56,6 +56,7 @@ EXIT_CANNOT_START: Final = 1
 EXIT_INTERRUPTED: Final = 130
 SWITCH_INTERVAL_S: Final = 0.0005
 GC_THRESHOLDS: Final = (50_000, 20, 50)
+FAREWELL_S: Final = 1.0
 
 
 class ReadyInfo(msgspec.Struct, frozen=True):
@@ -133,6 +134,7 @@ class NodeProcess:
             await self._bind(name, listeners[name], look)  # before anything is founded or joined
         rpc = await self._bind("rpc", rpc_at, transport.listen)
         self._body = body = ServerBody(self._data, source, transport)
+        body.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(body)
         await node.start(self._others(node, rpc), self._advertised(rpc))
         gate = access.gate(node)
@@ -148,6 +150,12 @@ class NodeProcess:
         if config.ready_file is not None:
             write_atomically(config.ready_file, msgspec.json.encode(self.ready) + b"\n")
         return self.ready
+
+    async def retired(self) -> None:
+        """Return when the node is decommissioned, and whoever watches that through it had time to see it."""
+        assert self._node is not None
+        await self._node.retired.wait()
+        await asyncio.sleep(FAREWELL_S)
 
     async def stop(self, drain: bool = True) -> None:
         """Stop in the order of the module's head; without `drain` nobody is waited for."""
@@ -294,7 +302,7 @@ def tune_interpreter() -> None:
 
 
 async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> None:
-    """Run a node until SIGTERM or SIGINT."""
+    """Run a node until SIGTERM or SIGINT, or until it is decommissioned."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(exception_handler(end_process))
     asked_to_stop = asyncio.Event()
@@ -320,7 +328,9 @@ async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> 
         announce(await starting)
         tune_interpreter()
         heap = loop.create_task(give_back())
-        await stopping
+        retired = loop.create_task(process.retired())
+        await asyncio.wait({stopping, retired}, return_when=asyncio.FIRST_COMPLETED)
+        retired.cancel()
         heap.cancel()
     finally:
         stopping.cancel()

@@ -64,7 +64,7 @@ class Canary(msgspec.Struct, frozen=True):
 
     def may_show(self, options: WorldOptions) -> bool:
         """Whether a run of these options has what the rule is about."""
-        drawn = {*options.fault_kinds, *options.database_kinds}
+        drawn = {*options.fault_kinds, *options.database_kinds, *options.churn_kinds}
         return (
             (not self.faults or not drawn.isdisjoint(self.faults))
             and (not self.workloads or not {options.workload, *drawn}.isdisjoint(self.workloads))
@@ -108,6 +108,14 @@ CANARIES: Final = tuple(
         ("D6", "an acquisition has an age of its own", (), DDL),
         ("D7", "CREATE INDEX reads the rows without locking them", (), DDL),
         ("D9", "whoever runs goes on in a newer catalogue, whatever has changed in it", (), DDL),
+        ("G1", "a joint configuration counts its incoming voters only", ("move",)),
+        ("G2", "a configuration is proposed before the last one is committed", ("move",)),
+        ("G4", "a learner becomes a voter before it has the data", ("move",)),
+        ("G5", "a replica that hears no leader destroys itself", DEPOSED),
+        ("G8", "the pieces of a snapshot are not of one index", ("move",)),
+        ("G10", "a dead voter is removed before another is added", ("lose",), ("move", "merge")),
+        ("G14", "a frozen range does not ask what became of its merge", ("merge",)),
+        ("G15", "a follower does not heed prepared transactions", SPLIT),
         ("snapshot-moment", "every read of a snapshot takes a timestamp of its own"),
         ("sequence-unlocked", "a block of a sequence's numbers is taken without locking the sequence"),
         ("staged", "readers do not wait for a committed transaction's parts", (), LOCKING),
@@ -203,6 +211,7 @@ def catcher(request: Request, report: Report) -> str:
         ("race: ", "columns of racing DDL"),
         ("leases: ", "exclusion of leases"),
         ("promises: ", "promises of leaseholders"),
+        ("placement: ", "rules of placement"),
         ("log matching", "Raft's log matching"),
         ("replicas of range", "replica comparison"),
         ("not within", "progress"),

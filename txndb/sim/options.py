@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.options import RaftOptions
+from txndb.cluster.policy import Settings
 from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
 from txndb.sim.clients import ClientOptions
 from txndb.sim.machine.clocks import ClockOptions
@@ -30,7 +31,11 @@ CLIENT: Final = "client"
 """What clients do: hang up in the middle of COMMIT, dawdle in transactions, read slowly, send batches of messages."""
 EXTENDED_SHARES: Final = (0.0, 0.0, 0.5, 1.0)
 """Only a whole SQL database has messages of the extended protocol."""
-FAULTS: Final = (*CATEGORIES, DATABASE, CLIENT)
+CHURN: Final = "churn"
+"""Nodes join, leave and are lost; replicas move, ranges merge. In every run where it is named, else in some."""
+CHURN_KINDS: Final = {"move": 4, "merge": 4, "join": 1, "decommission": 1, "zone": 1}
+"""With their weights."""
+FAULTS: Final = (*CATEGORIES, DATABASE, CLIENT, CHURN)
 WORKLOADS: Final = ("bank", "cycle", "register")
 SQL_WORKLOADS: Final = (
     "ddl",
@@ -162,6 +167,9 @@ class WorldOptions(msgspec.Struct, frozen=True):
     validate_every_event: bool = False
     schedule: tuple[Fault, ...] | None = None
     """What nemesis and operator do; None = drawn as the run goes on."""
+    churn_kinds: tuple[str, ...] = ()
+    churn_every_us: int = 500_000
+    settings: Settings = Settings()
 
     @property
     def real_time_holds(self) -> bool:
@@ -228,7 +236,36 @@ def draw_options(
         client=_draw_client(seed, sql=sql) if CLIENT in allowed else ClientOptions(),
         validate_every_event=_is_small(nodes, clients, seconds),
     )
+    options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
     return _with_rare(options, used) if rare else options
+
+
+def _with_churn(options: WorldOptions, *, always: bool) -> WorldOptions:
+    """With churn, and with a cluster that is so impatient that it repairs, merges and checks within a run."""
+    rng = derive(options.seed, "options/churn")
+    if rng.random() < 0.5 and not always:
+        return options
+    # While E is being raised every member must be there, and nobody is admitted before it is (rule T1).
+    raises = not {MOVED, CLOCK_BEYOND}.isdisjoint(options.fault_kinds)
+    drawn = [
+        kind
+        for kind in CHURN_KINDS
+        if rng.random() < 0.7 and not (raises and kind in ("join", "decommission"))
+    ]
+    loss = ("lose",) if rng.random() < 0.4 and not raises else ()
+    return msgspec.structs.replace(
+        options,
+        fault_kinds=options.fault_kinds + loss,
+        churn_kinds=tuple(kind for kind in drawn or ["move"] for _ in range(CHURN_KINDS[kind])),
+        churn_every_us=rng.choice((150_000, 400_000)),
+        settings=Settings(
+            node_dead_after=rng.choice((2_000_000, 4_000_000)),
+            snapshot_rate=rng.choice((200_000, Settings().snapshot_rate)),
+            range_split_load=100_000,
+            range_merge_after=rng.choice((1, 500_000)),
+            consistency_check_interval=rng.choice((0, 4_000_000)),
+        ),
+    )
 
 
 def _is_small(nodes: int, clients: int, seconds: float) -> bool:

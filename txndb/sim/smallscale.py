@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
 from txndb.sql.exec.ddl import backfill
@@ -26,6 +27,12 @@ PAGES: Final = (
     Variant(locks, "POINTS_MAX", 0),
 )
 """Besides, for every other of these seeds: parts of two writes, which a new leader locks as pages."""
+PIECES: Final = (
+    Variant(snapshots, "CHUNK_BYTES", 1_000),
+    Variant(receiving, "GATHERED_BYTES_MAX", 0),
+    Variant(sending, "RESUMED_CHUNKS_MIN", 1),
+)
+"""For odd seeds: snapshots of many pieces, written in place, which go on where they broke."""
 ONE_IN: Final = 3
 """So many seeds are run at this scale."""
 
@@ -35,7 +42,7 @@ def scaled(seed: int) -> Iterator[None]:
     """Run the body at the scale that its seed stands for."""
     small = SMALL if seed % ONE_IN == 0 else ()
     pages = PAGES if seed % (2 * ONE_IN) == 0 else ()
-    undo = [variant.put() for variant in (*small, *pages)]
+    undo = [variant.put() for variant in (*small, *pages, *(PIECES if seed % 2 else ()))]
     try:
         yield
     finally:

@@ -30,15 +30,18 @@ from typing import Any, Final
 import msgspec
 
 from txndb.checkers.history import History
+from txndb.cluster.policy import Policy
 from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
 from txndb.limits import REPLICATION_FACTOR
 from txndb.sim.broken import without
 from txndb.sim.clients import Client, ClientOptions, ConnectionLostError, GaveUpError, Manners
+from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.host import Brain, Machinery, Parts, SimHost
 from txndb.sim.machine.loop import Incarnation, ProcessEnded, VirtualLoop, stack_of
 from txndb.sim.machine.network import Network
 from txndb.sim.nemesis import Nemesis
 from txndb.sim.nemesis.scene import Scene
+from txndb.sim.operators.churn import Churn
 from txndb.sim.operators.operator import Operator
 from txndb.sim.options import Fault, WorldOptions, calm
 from txndb.sim.safety import RaftWatch
@@ -46,6 +49,7 @@ from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.smallscale import scaled
 from txndb.sim.trace import Trace
+from txndb.sim.watchers.placement import misplaced
 from txndb.sim.watchers.promises import Promises
 from txndb.workloads import MAKERS, Workload
 from txndb.workloads.verdicts import judge
@@ -108,15 +112,14 @@ class World:
         self.network = Network(self.loop, wires, calm(options), self.trace, options.canaries, calls)
         self.hosts = self._machinery(parts).hosts()
         for host in self.hosts:
-            host.on_fatal = self._on_fatal
-            host.on_ready = self._on_ready
-            host.on_end = self._on_end
+            self._watch(host)
         if options.validate_every_event:
             self.loop.after_event = self._validate_event
         self.workload: Workload = MAKERS[options.workload](derive(options.seed, "workload"))
         self._schedules = (
             Schedule(self.loop, options, "nemesis", options.fault_kinds, options.fault_every_us),
             Schedule(self.loop, options, "operator", options.database_kinds, options.database_every_us),
+            Schedule(self.loop, options, "churn", options.churn_kinds, options.churn_every_us),
         )
         scene = Scene(self.loop, self.hosts, self.network, options, derive(options.seed, "scene"))
         self.nemesis = Nemesis(scene, self._schedules[0])
@@ -128,6 +131,7 @@ class World:
             self._client,
             self.loop.problems.append,
         )
+        self.churn = Churn(self.hosts, self._schedules[2], self.trace, self._add_host)
         self._raft_watch = RaftWatch()
         self.phase = "boot"
         self._stopping = False
@@ -136,6 +140,15 @@ class World:
         """Operations each client had done when the faults ended."""
         self._tasks: list[asyncio.Task[None]] = []
         self._think_us = derive(options.seed, "think").choice((50_000, 150_000, 400_000))
+
+    def _watch(self, host: SimHost) -> None:
+        host.on_fatal, host.on_ready, host.on_end = self._on_fatal, self._on_ready, self._on_end
+
+    def _add_host(self) -> None:
+        host = SimHost(self.hosts[0].shared, len(self.hosts) + 1, [one.address for one in self.hosts])
+        self._watch(host)
+        self.hosts.append(host)
+        host.start()
 
     def _machinery(self, parts: Parts) -> Machinery:
         options = self.options
@@ -151,6 +164,7 @@ class World:
             outcome_ttl_us=options.outcome_ttl_us,
             page_rows=options.page_rows,
             raft=options.raft,
+            policy=Policy(settings=options.settings),
             promises=Promises(self.loop.problems.append, clocks_hold=options.real_time_holds),
         )
 
@@ -191,6 +205,8 @@ class World:
             self._on_violation(self, error)
 
     def _report(self, violation: str, wall_s: float) -> Report:
+        for host in self.hosts:
+            self._count_placement(host)
         counts = dict(sorted(self.trace.counts.items()))
         types = Counter(op.type for op in self.history.ops)
         outcomes = {kind: types[kind] for kind in ("ok", "fail", "info")}
@@ -244,6 +260,13 @@ class World:
         if wrong := self._raft_watch.look(host):
             self.loop.problems.append(wrong)
         self._raft_watch.forget(host.machine)
+        self._count_placement(host)
+
+    def _count_placement(self, host: SimHost) -> None:
+        if isinstance(host.brain, NodeBrain):
+            for name, count in host.brain.node.placement.metrics().items():
+                if count and name.endswith("_total"):
+                    self.trace.counts[name.removeprefix("txndb_").removesuffix("_total")] += int(count)
 
     def _validate_event(self, incarnation: Incarnation) -> None:
         """One callback of a process has run: only its machine's state can have changed."""
@@ -262,9 +285,11 @@ class World:
         tasks = self._tasks = [self.loop.create_task(self._work(client)) for client in self._clients]
         harm = self.loop.create_task(self.nemesis.run())
         administration = self.loop.create_task(self.operator.run())
-        self._tasks.append(administration)
+        churn = self.loop.create_task(self.churn.run())
+        self._tasks += [administration, churn]
         await asyncio.sleep(options.seconds)
         harm.cancel()
+        self._tasks.pop().cancel()
         self._tasks.remove(administration)
         administration.cancel()
         await asyncio.gather(administration, return_exceptions=True)
@@ -344,6 +369,9 @@ class World:
             if pending:
                 return f"n{host.machine} still holds {pending[:3]}"
             brains[host.machine] = host.brain
+        nodes = [brain.node for brain in brains.values() if isinstance(brain, NodeBrain)]
+        if nodes and (wrong := misplaced(nodes, repairs=self.options.settings.node_dead_after < QUIESCE_US)):
+            return wrong
         digests: dict[int, dict[tuple[int, bytes], list[int]]] = {}
         for machine, brain in brains.items():
             for range_id, state in brain.replica_digests().items():
@@ -457,6 +485,9 @@ class World:
     def _on_fatal(self, host: SimHost, error: BaseException) -> None:
         """A node ended itself: allowed for want of a quorum at start, after an injected disk error, when it found what
         was done to its data, and while its clock cannot be bounded."""
+        if isinstance(error, StoreError) and error.message.endswith("is decommissioned"):
+            host.lost = True
+            return
         if (host.damage or host.suspect) and isinstance(error, CorruptionError | StoreError):
             self.trace.counts["damage_found"] += 1
             self.network.later(RESTART_US, self._replace, host)

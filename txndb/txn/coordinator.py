@@ -21,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -58,6 +58,9 @@ FOREVER = Timestamp((1 << 63) - 1)
 BACKGROUND_TIMEOUT_US = 600_000_000
 DIGESTS_VERSION = 2
 """The cluster's version from which on leaseholders answer a page of rows by a digest."""
+
+Read = Callable[[bytes, api.SnapshotGet | api.SnapshotScan, int], Awaitable[api.Response]]
+"""As `Sender.send`."""
 
 
 class Reads:
@@ -102,8 +105,9 @@ class Reads:
 class SnapshotReads(Reads):
     """A read-only transaction at one timestamp."""
 
-    def __init__(self, gateway: Gateway, at: Timestamp | None) -> None:
+    def __init__(self, gateway: Gateway, at: Timestamp | None, read: Read | None = None) -> None:
         super().__init__(gateway)
+        self._read: Read = read or self._sender.send
         self._at = at
 
     @property
@@ -150,7 +154,7 @@ class SnapshotReads(Reads):
     async def _get_from(self, keys: list[bytes], at: Timestamp, deadline_us: int) -> list[bytes | None]:
         while True:
             try:
-                response = await self._sender.send(keys[0], api.SnapshotGet(at, keys), deadline_us)
+                response = await self._read(keys[0], api.SnapshotGet(at, keys), deadline_us)
             except AnswerTooLargeError:
                 if len(keys) == 1:
                     raise
@@ -184,7 +188,7 @@ class SnapshotReads(Reads):
             low, high = max(start, descriptor.start), min(end, descriptor.end)
             request = api.SnapshotScan(at, low, high, left, reverse, program)
             try:
-                response = await self._sender.send(low, request, deadline_us)
+                response = await self._read(low, request, deadline_us)
             except TxndbError as error:
                 async for rows in self._refiltered(
                     error, self.scan(start, end, reverse=reverse), program, left

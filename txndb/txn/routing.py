@@ -21,7 +21,7 @@ import msgspec
 from sortedcontainers import SortedDict
 
 from txndb.clock import Clock
-from txndb.encoding.keys import META, META_END
+from txndb.encoding.keys import KEY_MIN, META, META_END
 from txndb.errors import (
     AnswerTooLargeError,
     ClocksApartError,
@@ -58,7 +58,7 @@ class Route:
 
     def rotate(self) -> None:
         """Try the next replica: the one tried did not answer or did not know a leader."""
-        replicas = self.descriptor.replicas
+        replicas = self.descriptor.config.electorate
         position = replicas.index(self.leader) if self.leader in replicas else -1
         self.leader = replicas[(position + 1) % len(replicas)]
 
@@ -68,6 +68,7 @@ class RangeCache:
 
     def __init__(self) -> None:
         self._routes: SortedDict = SortedDict()
+        self._by_id: dict[RangeId, RangeDescriptor] = {}
 
     def find(self, key: bytes) -> Route | None:
         """The cached range that contains `key`."""
@@ -92,7 +93,19 @@ class RangeCache:
             if other.descriptor.range_id == descriptor.range_id and not leader:
                 leader = other.leader
             del self._routes[other.descriptor.end]
-        self._routes[descriptor.end] = Route(descriptor, leader or descriptor.replicas[0])
+            self._by_id.pop(other.descriptor.range_id, None)
+        self._by_id[descriptor.range_id] = descriptor
+        known = leader in descriptor.config.electorate
+        self._routes[descriptor.end] = Route(descriptor, leader if known else descriptor.replicas[0])
+
+    def of_range(self, range_id: RangeId) -> RangeDescriptor | None:
+        """The cached range of this id."""
+        return self._by_id.get(range_id)
+
+    def start_before(self, key: bytes) -> bytes:
+        """The start of the last cached range that ends at or below `key`; without one, the first of all keys."""
+        position = self._routes.bisect_right(key)
+        return bytes(self._routes.peekitem(position - 1)[1].descriptor.start) if position else KEY_MIN
 
     def _overlapping(self, descriptor: RangeDescriptor) -> list[Route]:
         found: list[Route] = []
@@ -226,28 +239,39 @@ class Sender:
             if not await self._correct(route, response, deadline_us):
                 return response if sending is not None else raise_refused(response)
 
+    async def describe(self, key: bytes, deadline_us: int) -> api.Description:
+        """The range that holds `key`, by its leaseholder's word."""
+        while True:
+            response = await self.send(key, api.Describe(key), deadline_us)
+            if isinstance(response, api.Description):
+                self.cache.insert(response.descriptor, response.leaseholder)
+                return response
+
     async def _correct(self, route: Route, response: api.Response, deadline_us: int) -> bool:
         """Learn from an answer; whether the request must be sent again."""
         if isinstance(response, api.NotLeaseholder):
             told = response.descriptor
             if told is not None and told.generation > route.descriptor.generation:
                 self.cache.insert(told, response.leader)
-                return True
-            if (
-                response.leader
-                and response.leader in route.descriptor.replicas
-                and response.leader != route.leader
-            ):
+                if self.cache.find(route.descriptor.start) is not route:
+                    return True
+            elsewhere = response.leader in route.descriptor.config.members
+            if elsewhere and response.leader != route.leader:
                 route.leader = response.leader
                 route.misses += 1
                 if route.misses <= 2:
                     return True
-            await self._pause(route, deadline_us, rotate=not response.leader)
+            await self._pause(route, deadline_us, rotate=not elsewhere)
             return True
         if isinstance(response, api.Moved):
             for descriptor in response.descriptors:
                 self.cache.insert(descriptor)
-            if not response.descriptors:
+            # A descriptor may be newer than the route and still older than a cached neighbour that it overlaps.
+            unheeded = (
+                self.cache.find(route.descriptor.start) is route
+                and route.descriptor not in response.descriptors
+            )
+            if not response.descriptors or unheeded:
                 await self._pause(route, deadline_us, rotate=False)
             return False
         route.misses = 0
@@ -258,11 +282,8 @@ class Sender:
         route.misses += 1
         if rotate:
             route.rotate()
-        now_s = self._loop.time()
-        if route.misses >= ASK_AFTER_MISSES and now_s - self._asked_s >= ASK_EVERY_S:
-            # The replicas known here may all be gone since: of range 1 no index tells.
-            self._asked_s = now_s
-            self.client.ask_descriptors()
+        if route.misses >= ASK_AFTER_MISSES:
+            self._ask_members()
         delay_us = min(RETRY_MIN_US << min(route.misses, 10), RETRY_MAX_US)
         if self.clock.source.monotonic_us() + delay_us > deadline_us:
             raise UnavailableError(
@@ -271,10 +292,17 @@ class Sender:
             )
         await asyncio.sleep(delay_us / 1e6)
 
+    def _ask_members(self) -> None:
+        """The replicas known here may all be gone since, and of range 1 no index tells."""
+        now_s = self._loop.time()
+        if now_s - self._asked_s >= ASK_EVERY_S:
+            self._asked_s = now_s
+            self.client.ask_descriptors()
+
     async def _look_up(self, key: bytes, deadline_us: int) -> None:
         """Find the range of `key` in the meta index; range 1 itself must be cached."""
         start = META + key + b"\0"
-        while True:
+        while self.cache.find(key) is None:
             if self.cache.find(start) is None:  # nobody has told us yet where range 1 is
                 await self._rest(deadline_us, "the location of range 1 is not known yet")
                 continue
@@ -296,6 +324,7 @@ class Sender:
     async def _rest(self, deadline_us: int, why: str) -> None:
         if self.clock.source.monotonic_us() > deadline_us:
             raise UnavailableError(why)
+        self._ask_members()
         await asyncio.sleep(RETRY_MAX_US / 1e6)
 
 

@@ -21,6 +21,7 @@ It does not measure E or correct a clock. Driven by `txndb.cluster.housekeeping.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 
 import msgspec
 
@@ -43,15 +44,26 @@ class Reading(msgspec.Struct, frozen=True, array_like=True):
     """Whether that node trusts it, and is not about to stop: then it may take over what others lead."""
     has_room: bool = True
     """Whether its disk takes new data: without, it had better lead nothing."""
+    refused: list[NodeId] = []
+    """Who is decommissioned: nothing else is said to such a node."""
+    cluster_id: bytes = b""
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Reading).decode
 
 
-def answer(body: Body, node: NodeId, *, serves: bool, has_room: bool = True) -> bytes:
+def answer(
+    body: Body,
+    node: NodeId,
+    *,
+    serves: bool,
+    has_room: bool = True,
+    refused: Sequence[NodeId] = (),
+    cluster_id: bytes = b"",
+) -> bytes:
     """This node's clock, read now."""
-    return _encode(Reading(body.time.wall_us(), node, serves, has_room))
+    return _encode(Reading(body.time.wall_us(), node, serves, has_room, list(refused), cluster_id))
 
 
 async def compare(body: Body, address: str, span_us: int) -> tuple[Reading, bool] | None:
@@ -82,6 +94,8 @@ class ClockWatch:
         """The other members that may lead, by their last answers."""
         self.full: dict[NodeId, None] = {}
         """Those without room for data."""
+        self.refused: set[tuple[bytes, NodeId]] = set()
+        """Whom they refuse, and in which cluster."""
         self.heard_us: dict[NodeId, int] = {}
         """When each has answered last (monotonic)."""
 
@@ -94,6 +108,7 @@ class ClockWatch:
         answers = await asyncio.gather(*[compare(self._body, address, span_us) for address in addresses])
         found = [told for told in answers if told is not None and told[0].node in hosts]
         self.heard_us.update({theirs.node: self._body.time.monotonic_us() for theirs, _ in found})
+        self.refused = {(theirs.cluster_id, one) for theirs, _ in found for one in theirs.refused}
         self.full = {theirs.node: None for theirs, _ in found if not theirs.has_room}
         self.serving = {theirs.node: None for theirs, _ in found if theirs.serves and theirs.has_room}
         votes = {

@@ -6,7 +6,7 @@ ranges has to look at must not keep the node from its heartbeats (decision 011).
 Invariants:
 1. At most one piece that this node has proposed is not applied yet.
 2. A range that was collected to its end and has not been written since is left alone, so that it can sleep.
-3. A range that was too large for a snapshot is weighed again when it has lost versions.
+3. A range is weighed again when it may have lost versions: it may be small enough to merge.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import msgspec
 from txndb.cluster.role import NodeRole
 from txndb.errors import TxndbError
 from txndb.ids import AttemptId, RangeId, Timestamp, attempt_start, make_timestamp
-from txndb.limits import OUTCOME_TTLS_MAX, RANGE_BYTES_SPLIT
+from txndb.limits import OUTCOME_TTLS_MAX
 from txndb.ranges import keys
 from txndb.ranges.command import GcCommand, OutcomeGcCommand
 from txndb.ranges.descriptor import RangeDescriptor
@@ -103,8 +103,8 @@ class Collector:
             if not effect.resume:
                 if threshold:
                     self._collected[replica.range_id] = (command.generation, threshold)
-                if threshold and replica.state is not None and replica.state.weight_bytes > RANGE_BYTES_SPLIT:
-                    replica.state.unweighed_bytes = 0
+                if threshold and replica.state is not None:
+                    replica.state.unweighed_bytes = max(replica.state.unweighed_bytes, 0)
                 return
             await asyncio.sleep(PAUSE_S)
             command = msgspec.structs.replace(command, start=effect.resume)

@@ -1,12 +1,12 @@
-"""How a node's ranges grow: split when they have outgrown their size, and replicated on nodes that hold none of them.
+"""How a node's ranges grow: they are split when they have outgrown their size.
 
 Sizes are those of the pairs themselves, as a snapshot carries them; what they take on disk says little about that. They
 are found by walking, a little at a time and one range after the other, and remembered until as much again was written.
 
-Invariants:
+Before cluster version 3 there is no placement (`txndb.cluster.placement`), and ranges get their first replicas here:
 1. A range gets another replica only when its size is known, and small enough for a snapshot.
 2. One newcomer at a time gets its first snapshot from here. It is a voter at once, and without it a group of two
-   commits nothing (decision 008): should it be lost before it has its data, one range waits for it, not all.
+   commits nothing: should it be lost before it has its data, one range waits for it, not all.
 """
 
 from __future__ import annotations
@@ -16,11 +16,10 @@ import contextlib
 from typing import Final
 
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
-from txndb.cluster.replicas.snapshots import SNAPSHOT_BYTES_MAX
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import META_END, decode_data_key
 from txndb.errors import UnavailableError
-from txndb.ids import NodeId, RangeId, make_timestamp
+from txndb.ids import NodeId, RangeId
 from txndb.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
 from txndb.raft.types import NotLeader, ProposalDropped
 from txndb.ranges import api
@@ -33,8 +32,9 @@ STEP_BYTES: Final = 1024 * 1024
 """So much is weighed in one step of the loop."""
 STEP_PAUSE_S: Final = 0.01
 WAITING_BYTES_MAX: Final = 2 * RANGE_BYTES_SPLIT
-"""A range that has grown by so much more is split whoever works there: a snapshot must carry it."""
-LONG_US: Final = 3_000_000
+"""A range that has grown by so much more is split whoever works there."""
+SNAPSHOT_BYTES_MAX: Final = 16 * RANGE_BYTES_SPLIT
+"""What a program takes that does not speak version 3."""
 MARKS: Final = 16
 """Places within the size of a range at which it may be split."""
 
@@ -44,6 +44,7 @@ class Growth:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
+        self._zones = node.policy
         self._weighing = False
         self._newcomer: tuple[Replica, NodeId] | None = None
         """Who was added last, and to which range."""
@@ -58,7 +59,7 @@ class Growth:
                 continue
             if state.unweighed_bytes >= 0:
                 due = due or self._may_split(replica)
-            elif len(state.descriptor.replicas) < REPLICATION_FACTOR:
+            elif len(state.descriptor.replicas) < REPLICATION_FACTOR and self._node.version_in_use < 3:
                 # Pairs first: a group of two lives with no loss at all. Range 1 last among equals: while it waits for a
                 # newcomer nobody else can join.
                 short.append((-len(state.descriptor.replicas), -replica.range_id, replica))
@@ -120,33 +121,46 @@ class Growth:
         leaseholder, state = replica.leaseholder, replica.state
         if leaseholder is None or state is None or state.unweighed_bytes >= WAITING_BYTES_MAX:
             return True
-        before = make_timestamp(self._node.body.time.wall_us() - LONG_US)
-        return not any(entry.spans and entry.age[0] < before for entry in leaseholder.locks.entries.values())
+        return not leaseholder.is_at_long_work()
+
+    def on_policy(self) -> None:
+        """Ranges that may be too large for their zones now are weighed again."""
+        for slot in self._node.store.slots.values():
+            state = slot.replica.state
+            if state is not None and self._zones.zone_at(
+                state.descriptor.start
+            ).range_max_bytes > self._bytes_max(state):
+                state.unweighed_bytes = 0
+        self._zones = self._node.policy
+
+    def _bytes_max(self, state: RangeState) -> int:
+        return self._node.policy.zone_at(state.descriptor.start).range_max_bytes
 
     async def weigh(self, state: RangeState) -> None:
         """Find a range's size, and split it if that is too large; its halves are weighed again."""
-        size, cut = await self._measure(state)
-        if size > RANGE_BYTES_SPLIT and cut is not None:
-            await self.split(cut)
+        bytes_max = self._bytes_max(state)
+        size, cut = await self._measure(state, bytes_max)
+        if size > bytes_max and cut is not None:
+            await self.split(cut, loose=True)
             return
         # A row whose versions are too large together cannot be split: it is not walked again before it has doubled.
-        rest = size if size > RANGE_BYTES_SPLIT else max(RANGE_BYTES_SPLIT - size, RANGE_BYTES_SPLIT // 8)
-        state.weight_bytes, state.unweighed_bytes = size, -rest
+        rest = size if size > bytes_max else max(bytes_max - size, bytes_max // 8)
+        state.weight_bytes, state.size_bytes, state.unweighed_bytes = size, size, -rest
 
-    async def _measure(self, state: RangeState) -> tuple[int, bytes | None]:
+    async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, bytes | None]:
         """A range's bytes, or enough of them to split it; the user key nearest to their middle. All versions of a row
         stay together, and the index of ranges stays whole."""
         above = max(state.descriptor.start, META_END)
         marks: list[tuple[int, bytes]] = []
-        size, mark_at, pause_at = 0, RANGE_BYTES_SPLIT // MARKS, STEP_BYTES
+        size, mark_at, pause_at = 0, bytes_max // MARKS, STEP_BYTES
         for count, (key, value) in enumerate(self._node.engine.iterate(*state.spans()[-1]), 1):
             if size >= mark_at:
                 user_key = decode_data_key(key)[0]
                 if user_key > above:
                     above = user_key
                     marks.append((size, user_key))
-                    mark_at = (len(marks) + 1) * RANGE_BYTES_SPLIT // MARKS
-                    if size > 2 * RANGE_BYTES_SPLIT:
+                    mark_at = (len(marks) + 1) * bytes_max // MARKS
+                    if size > 2 * bytes_max:
                         break
             size += len(key) + len(value)
             if size > pause_at or not count % STEP_PAIRS:
@@ -155,15 +169,18 @@ class Growth:
         nearest = min(marks, key=lambda mark: abs(mark[0] - size // 2), default=None)
         return size, nearest[1] if nearest is not None else None
 
-    async def split(self, cut: bytes) -> None:
-        """Split the range that holds `cut` there; a no-op where a range begins there already."""
+    async def split(self, cut: bytes, *, loose: bool = False) -> None:
+        """Make `cut` the start of a range. `loose`: a border that is new may be merged away again."""
         node = self._node
         deadline_us = node.sender.deadline_us()
         if (await node.sender.route(cut, deadline_us)).start == cut:
-            return
+            found = (await node.sender.describe(cut, deadline_us)).descriptor
+            if found.start == cut and (loose or not found.loose):
+                return
         right_id = RangeId(await take_number(node, NEXT_RANGE_KEY, 2))
+        request = api.SplitAt(cut, right_id, loose and node.version_in_use >= 3)
         while True:
-            response = await node.sender.send(cut, api.SplitAt(cut, right_id), deadline_us)
+            response = await node.sender.send(cut, request, deadline_us)
             if isinstance(response, api.Ok):
                 return
             if not isinstance(response, api.Moved):

@@ -2,36 +2,37 @@
 
 One periodic turn a kind of work, each bounded; what a leader does for its ranges stops when it leads no more. Nothing
 here is needed for correctness of a single answer – it is what keeps the cluster whole: rule K5 (drop what its gateway
-forgot), M7 (recover what it left prepared), M5 (finish decisions), the meta index, replicas up to the
-replication factor, splits by size, MVCC and outcome GC, log compaction (P3) and attesting (P6).
+forgot), M7 (recover what it left prepared), M5 (finish decisions), the meta index, placement, closed
+timestamps (G15), splits by size, MVCC and outcome GC, log compaction (P3) and attesting (P6).
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.housekeeping.garbage import Collector
 from txndb.cluster.housekeeping.growth import Growth
-from txndb.cluster.members.membership import change_row
+from txndb.cluster.housekeeping.index import RangeIndex
+from txndb.cluster.placement.placement import Placement
+from txndb.cluster.replicas.consistency import summing
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import AliveQuery, AliveReply
-from txndb.errors import OutcomeUnknownError, RetryError, TxndbError, UnavailableError
-from txndb.ids import AttemptId, NodeId, RangeId
+from txndb.errors import TxndbError, UnavailableError
+from txndb.ids import AttemptId, NodeId
 from txndb.limits import (
     LEASES_HANDOVER_US,
 )
-from txndb.raft.quorum import majority_value
+from txndb.raft import quorum
 from txndb.raft.types import ProposalDropped
-from txndb.ranges import api, keys
-from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges import api
+from txndb.ranges.descriptor import node_of
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import DecisionRecord, Prepared
 from txndb.txn import recovery
-from txndb.txn.routing import decode_descriptor, encode_descriptor, meta_key
 
 TICK_S = 0.05
 LIVENESS_S = 1.0
@@ -44,10 +45,10 @@ RECOVERY_TIMEOUT_US = 30_000_000
 class Upkeep:
     """The background work of one node."""
 
-    def __init__(self, node: NodeRole) -> None:
+    def __init__(self, node: NodeRole, placement: Placement) -> None:
         self._node = node
-        self._meta_written: dict[RangeId, int] = {}
-        self._meta_due: dict[RangeId, RangeDescriptor] = {}
+        self._placement = placement
+        self.index = RangeIndex(node)
         self._recovering: dict[bytes, None] = {}
         self._decisions_seen: dict[bytes, int] = {}
         self._handles: dict[str, asyncio.TimerHandle] = {}
@@ -93,10 +94,8 @@ class Upkeep:
         store.tick()
         self._node.calls.sweep()
         store.attest_when_idle()
-        if self._meta_due:
-            due, self._meta_due = self._meta_due, {}
-            for descriptor in due.values():
-                self._node.spawn(self._write_meta(descriptor), f"meta r{descriptor.range_id}")
+        self.index.on_tick()
+        self._placement.on_tick()
 
     # -- liveness (K5, M7, M5) -----------------------------------------------------------------------------
 
@@ -112,17 +111,27 @@ class Upkeep:
         leaders = list(self._node.store.leaders())
         self._look_at_version(leaders)
         for replica in leaders:
-            self._look_at_room(replica)
+            if self._clock_watch.full or replica.peers_full:
+                self._look_at_room(replica)
             leaseholder = replica.leaseholder
             if leaseholder is not None:
-                self._ask_gateways(replica, leaseholder, now_us, late=late)
-                self._finish_decisions(replica, now_us)
+                if leaseholder.locks.entries:
+                    self._ask_gateways(replica, leaseholder, now_us, late=late)
+                if leaseholder.state.decisions:
+                    self._finish_decisions(replica, now_us)
+                self._close_timestamp(replica, leaseholder)
+        self._placement.on_time(leaders)
         self._node.sql.on_time()
 
+    def _close_timestamp(self, replica: Replica, leaseholder: Leaseholder) -> None:
+        if leaseholder.wants_closing() and self._node.version_in_use >= 3 and self._node.store.has_room:
+            with suppress(UnavailableError):
+                leaseholder.close_timestamp()
+            self._node.store.carry_out(replica)
+
     def _look_at_room(self, replica: Replica) -> None:
-        nodes = replica.state.descriptor.nodes() if replica.state is not None else ()
-        roomy = [int(node not in self._clock_watch.full) for node in nodes]
-        replica.peers_full = majority_value(roomy) == 0
+        full = self._clock_watch.full
+        replica.peers_full = not quorum.holds(replica.raft.config, lambda voter: node_of(voter) not in full)
 
     def _look_at_version(self, leads: Iterable[Replica]) -> None:
         if self._node.version.is_due() and any(replica.range_id == 1 for replica in leads):
@@ -141,6 +150,8 @@ class Upkeep:
         try:
             others = [member for member in node.all_members() if member.node != node.node]
             await self._clock_watch.look(others, None if node.identity.left_host else node.options.host_id)
+            if (node.identity.cluster_id, node.node) in self._clock_watch.refused:
+                node.retire()
         finally:
             self._comparing = False
 
@@ -226,36 +237,6 @@ class Upkeep:
             self._recovering.pop(decision.attempt, None)
             self._decisions_seen.pop(decision.attempt, None)
 
-    # -- meta index ----------------------------------------------------------------------------------------
-
-    def on_serving(self, replica: Replica) -> None:
-        """A lease began here: the index may lack what the previous leader could not write any more."""
-        if replica.state is not None:
-            self._meta_due[replica.range_id] = replica.state.descriptor
-
-    def on_descriptor(self, descriptor: RangeDescriptor) -> None:
-        """A descriptor changed here; its leader writes it to the index."""
-        slot = self._node.store.slots.get(descriptor.range_id)
-        if slot is not None and slot.replica.leaseholder is not None:
-            self._meta_due[descriptor.range_id] = descriptor
-
-    async def _write_meta(self, descriptor: RangeDescriptor) -> None:
-        """Write a descriptor to the index unless a newer one stands there (generation order)."""
-        if self._meta_written.get(descriptor.range_id, 0) >= descriptor.generation:
-            return
-
-        def newer(old: bytes | None) -> bytes | None:
-            if old is not None and decode_descriptor(old).generation >= descriptor.generation:
-                return None
-            return encode_descriptor(descriptor)
-
-        try:
-            await change_row(self._node, meta_key(descriptor.end), newer)
-            self._meta_written[descriptor.range_id] = descriptor.generation
-        except (UnavailableError, RetryError, OutcomeUnknownError) as error:
-            self._node.body.event(f"meta index of range {descriptor.range_id} waits: {error.message}")
-            self._meta_due.setdefault(descriptor.range_id, descriptor)
-
     # -- garbage -------------------------------------------------------------------------------------------
 
     def _collect(self) -> None:
@@ -312,17 +293,9 @@ class Upkeep:
 
     def digests(self) -> dict[int, tuple[int, bytes]]:
         """(applied index, SHA-256 over the whole replicated state) of each range held here."""
-        result: dict[int, tuple[int, bytes]] = {}
-        engine = self._node.engine
-        for range_id in sorted(self._node.store.slots):
-            state = self._node.store.slots[range_id].replica.state
-            if state is None:
-                continue
-            digest = hashlib.sha256()
-            for name in (keys.settings_key(range_id), keys.applied_key(range_id)):
-                digest.update(engine.get(name) or b"")
-            for start, end in state.spans():
-                for key, value in engine.iterate(start, end):
-                    digest.update(len(key).to_bytes(4, "big") + key + len(value).to_bytes(4, "big") + value)
-            result[range_id] = (state.applied_index, digest.digest())
-        return result
+        states = [slot.replica.state for _, slot in sorted(self._node.store.slots.items())]
+        return {
+            one.range_id: (one.applied_index, [*summing(one.pairs())][-1])
+            for one in states
+            if one is not None
+        }

@@ -19,6 +19,7 @@ from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.identity import Identity
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.members.version import ClusterVersion
+from txndb.cluster.policy import Policy, Stage
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member, Members
 from txndb.encoding.keys import SYSTEM
@@ -43,6 +44,12 @@ def member_key(node: NodeId) -> bytes:
     return SYSTEM + b"cluster\0member\0" + node.to_bytes(4, "big")
 
 
+def decommissioned(node: NodeId) -> StoreError:
+    """Why such a node does not start."""
+    hint = "To use this machine again, start it with an empty data directory and --join."
+    return StoreError(f"node {node} is decommissioned", hint=hint)
+
+
 class MembershipNode(Protocol):
     """What membership needs of its node."""
 
@@ -53,6 +60,10 @@ class MembershipNode(Protocol):
     @property
     def identity(self) -> Identity:
         """Who the node is, with E; raises `UnavailableError` before it is anybody."""
+
+    @property
+    def policy(self) -> Policy:
+        """Who has left, among other things."""
 
     def send_members(self, to: NodeId, message: Members) -> None:
         """Tell a peer what is known."""
@@ -75,6 +86,8 @@ class Membership:
         """Take in what a peer knows; whether anything was new (then everyone else is told)."""
         changed: list[Member] = []
         for member in members:
+            if self._node.policy.stage(member.node) is Stage.DECOMMISSIONED:
+                continue
             known = self.members.get(member.node)
             if known is not None and member.incarnation == known.incarnation and member.speaks > known.speaks:
                 # A member of the first version passes others on without it.
@@ -120,6 +133,8 @@ class Membership:
             raise StoreError(
                 f"a node that joins must be reachable: {e.message}", hint="See --advertise."
             ) from None
+        if self._node.policy.stage(request.node) >= Stage.STOPPING:
+            raise decommissioned(request.node)
         self._node.version.must_speak(request.speaks)
         clock_bound.must_be_placed()
         if request.id_only:

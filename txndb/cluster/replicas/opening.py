@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from txndb.cluster.body import Body
 from txndb.errors import CorruptionError
-from txndb.ids import RangeId, ReplicaId
+from txndb.ids import RangeId
 from txndb.limits import LOG_RESERVE_BYTES, LOG_SEGMENT_BYTES
 from txndb.ranges import keys
-from txndb.ranges.state import read_applied, read_settings
+from txndb.ranges.state import delete_state, read_absence, read_applied
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.storage.raftlog import AppliedState, DeleteData, Options, RaftLog, apply_actions, reconcile
 
@@ -37,6 +37,7 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
 
     Raises `CorruptionError` when they contradict each other.
     """
+    hollow = _settle_absences(engine, log)
     applied: dict[int, AppliedState] = {}
     start, end = keys.range_ids_span()
     for key, value in engine.iterate(start, end):
@@ -48,20 +49,34 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
             raise CorruptionError(f"the engine holds range {range_id} without its replica id")
         state = read_applied(value)
         applied[range_id] = AppliedState(int.from_bytes(replica, "big"), state.index, state.term)
-    actions = reconcile(log, applied)
+    actions = reconcile(log, applied, hollow)
     for action in actions:
         if isinstance(action, DeleteData):
-            _delete_data(engine, RangeId(action.range_id), ReplicaId(action.replica_id))
+            batch = WriteBatch()
+            delete_state(batch, engine, RangeId(action.range_id))
+            engine.write(batch)
     apply_actions(log, actions)
 
 
-def _delete_data(engine: Engine, range_id: RangeId, replica_id: ReplicaId) -> None:
-    """A dead replica's leftovers go (P5)."""
-    settings = engine.get(keys.settings_key(range_id))
-    batch = WriteBatch()
-    if settings is not None:
-        for start, end in keys.replicated_spans(read_settings(settings).descriptor):
-            batch.delete_range(start, end)
-    for key in (keys.settings_key(range_id), keys.applied_key(range_id), keys.replica_key(range_id)):
-        batch.delete(key)
-    engine.write(batch)
+def _settle_absences(engine: Engine, log: RaftLog) -> set[int]:
+    """Pieces of snapshots go, and so do the logs of ranges that were merged away. The ranges that stay hollow."""
+    hollow: set[int] = set()
+    known, batch = dict(log.replicas()), WriteBatch()
+    for key, _ in engine.iterate(*keys.range_ids_span()):
+        range_id = keys.decode_range_id(key)[0]
+        if key != keys.absence_key(range_id) or (absence := read_absence(engine, range_id)) is None:
+            continue
+        delete_state(batch, engine, range_id)
+        if known.get(range_id) != absence.replica_id and not absence.swallowed:
+            batch.delete(key)
+        elif absence.swallowed:
+            if log.tombstone_of(range_id) >= absence.replica_id:
+                batch.delete(key)
+            log.bury(range_id, absence.replica_id)
+        elif log.replica(range_id, absence.replica_id).truncation_known:
+            hollow.add(range_id)
+        else:
+            batch.delete(key)  # it never had a state: it is as any replica that a message has created
+    if batch.ops:
+        engine.write(batch)
+    return hollow

@@ -1,4 +1,4 @@
-"""All replicas of one node: the flush loop that persists, sends and applies, snapshots, compaction, births.
+"""All replicas of one node: the flush loop that persists, sends and applies, snapshots, compaction, births and ends.
 
 The loop. Whatever a turn of the event loop brought – proposals, messages, ticks – marks replicas. `_pump` takes one
 `Ready` of each marked replica; those with something to persist go into one flush of the shared Raft log, in a worker,
@@ -9,6 +9,8 @@ Invariants:
 1. Nothing of a Ready is sent or applied before it is durable (P1).
 2. A replica's creation is synced in the engine before any log record or message presumes it (P5).
 3. A log is truncated only below an index that is durable in the engine: applied read first, then synced, then cut (P3).
+4. No key belongs to two replicas here, be they whole, in pieces, being born or ending (P5).
+5. A replica ends with its tombstone, synced; then its data goes (G5). After a merge the engine is synced first (P3).
 
 It knows ranges, not routing; `txndb.cluster.node` owns it and gives it the network.
 """
@@ -17,12 +19,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from itertools import pairwise
 from typing import Any, Final, Protocol
 
 from txndb.clock import Clock
 from txndb.cluster.body import Body
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.recorder import Recorder
+from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.errors import CorruptionError, InternalError, StoreError, TxndbError
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId
@@ -56,10 +60,23 @@ from txndb.ranges.outputs import (
     RaftReady,
     Redescribed,
     Serves,
+    Stranded,
+    Swallowed,
+    ToSum,
     WakeIn,
 )
 from txndb.ranges.replica import Replica, Room, brings_data
-from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, Effect, Prepared, RangeState
+from txndb.ranges.state import (
+    RAFT_INITIAL_INDEX,
+    RAFT_INITIAL_TERM,
+    Absence,
+    Effect,
+    Prepared,
+    RangeState,
+    delete_records,
+    delete_state,
+    put_absence,
+)
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.storage.raftlog import RaftLog
 
@@ -87,6 +104,12 @@ class StoreNode(Protocol):
     def on_collected(self, replica: Replica, effect: Effect) -> None:
         """A piece of garbage collection applied; `effect.resume` is where the next one starts."""
 
+    def on_checksum(self, replica: Replica, effect: Effect) -> None:
+        """A checksum command applied."""
+
+    def on_superseded(self, range_id: RangeId) -> None:
+        """A leader speaks to a later replica of a range than the one that is here."""
+
     def start_snapshot(self, replica: Replica, to: ReplicaId) -> None:
         """A follower needs a snapshot."""
 
@@ -98,12 +121,14 @@ class Slot:
     """A replica with what the flush loop keeps beside it."""
 
     __slots__ = (
+        "gone",
         "idle",
         "incoming",
         "installing",
         "log",
         "marked",
         "outstanding",
+        "partial",
         "replica",
         "settled",
         "timer",
@@ -116,7 +141,7 @@ class Slot:
         self.marked = False
         self.outstanding: Ready | None = None
         self.incoming: IncomingSnapshot | None = None
-        """A received snapshot, until Raft accepts or refuses it."""
+        """A received snapshot, that Raft has accepted."""
         self.timer: asyncio.Handle | None = None
         self.timer_due_s = 0.0
         """When `timer` is due; uvloop's handle of a timer that is due at once does not know."""
@@ -126,34 +151,24 @@ class Slot:
         """Who waits for it to be in place, or refused."""
         self.idle: asyncio.Future[None] | None = None
         """Who waits for the outstanding Ready to end."""
+        self.partial: RangeDescriptor | None = None
+        """Of a snapshot whose pieces are being written in place."""
+        self.gone = False
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether a whole snapshot is about to take the place of its state."""
+        return self.incoming is not None or self.installing is not None
+
+    def claims(self) -> list[RangeDescriptor]:
+        """Where it has keys in the engine, or is about to."""
+        state, incoming = self.replica.state, self.incoming
+        held = (state and state.descriptor, incoming and incoming.descriptor, self.installing, self.partial)
+        return [one for one in held if isinstance(one, RangeDescriptor)]
 
 
 def _bring_data(entries: Iterable[Entry]) -> bool:
     return any(e.kind == KIND_NORMAL and e.data and brings_data(decode_command(e.data)) for e in entries)
-
-
-def _overlap(one: RangeDescriptor, other: RangeDescriptor) -> bool:
-    return one.start < other.end and other.start < one.end
-
-
-class IncomingSnapshot:
-    """A snapshot that arrived out of band: the range's pairs as one engine batch."""
-
-    __slots__ = ("applied", "config", "descriptor", "pairs", "settings")
-
-    def __init__(
-        self,
-        descriptor: RangeDescriptor,
-        settings: bytes,
-        applied: bytes,
-        config: Config,
-        pairs: list[tuple[bytes, bytes]],
-    ) -> None:
-        self.descriptor = descriptor
-        self.settings = settings
-        self.applied = applied
-        self.config = config
-        self.pairs = pairs
 
 
 class Store:
@@ -191,6 +206,8 @@ class Store:
         self._flush_waiters: list[asyncio.Future[None]] = []
         self._births: dict[RangeId, RangeDescriptor] = {}
         """Right halves whose state is in the engine, not yet synced."""
+        self._ending: dict[RangeId, list[RangeDescriptor]] = {}
+        """Replicas that are being destroyed, with the keys they still claim."""
         self._closed = False
         self._room = Room()
         """As last looked at by `look_at_disk`."""
@@ -204,6 +221,32 @@ class Store:
     def has_room(self) -> bool:
         """Whether the disk has room for new data; without, others had better lead (P1)."""
         return self._room.is_left
+
+    @property
+    def takes_entries(self) -> bool:
+        """Whether it has room for what other leaders send."""
+        return self._room.for_entries
+
+    @property
+    def absent(self) -> set[NodeId]:
+        """Members that no range stays awake for, until `on_back`."""
+        return self._room.absent
+
+    def write(self, batch: WriteBatch) -> None:
+        """Write to the engine. A failure is the end of this node (P1), not an answer to whoever asked."""
+        try:
+            self.engine.write(batch)
+        except (OSError, TxndbError) as error:
+            self.body.fatal(error)
+            raise
+
+    async def sync(self) -> None:
+        """Make the engine durable; a failure is as there."""
+        try:
+            await self.body.engine_io.run(self.engine.sync)
+        except (OSError, TxndbError) as error:
+            self.body.fatal(error)
+            raise
 
     # -- opening -------------------------------------------------------------------------------------------
 
@@ -233,8 +276,8 @@ class Store:
             term = max(known_term, RAFT_INITIAL_TERM)
             log.set_hard_state(term, known_vote, max(known_commit, RAFT_INITIAL_INDEX))
         term, vote, commit = log.hard_state()
-        config = Config(tuple(sorted(state.descriptor.replicas))) if state is not None else Config()
-        applied = state.applied_index if state is not None else 0
+        config = state.descriptor.config if state is not None else Config()
+        applied = state.applied_index if state is not None else log.first_index() - 1
         raft = Raft(
             Options(
                 replica_id,
@@ -250,6 +293,7 @@ class Store:
             self.clock.source.monotonic_us(),
             self.body.rand.randrange,
             newborn=newborn,
+            hollow=state is None and log.truncation_known,
         )
         replica = self._new_replica(self._room, range_id, replica_id, raft, state, self.clock, self._compile)
         slot = Slot(replica, log)
@@ -290,24 +334,27 @@ class Store:
 
     def on_raft(self, envelope: RaftEnvelope) -> None:
         """A Raft message from a peer."""
-        slot = self.slots.get(envelope.range_id)
         message: AnyMessage = envelope.message
-        if slot is None:
-            if envelope.range_id in self._births or not self._may_create(envelope):
-                return
-            slot = self._open_replica(envelope.range_id, message.to, None)
-        if message.to != slot.replica.replica_id or isinstance(message, SnapshotMessage):
+        slot = self.slot_of(envelope.range_id, message.to)
+        if slot is None or isinstance(message, SnapshotMessage):
             return  # snapshots are stepped by `on_snapshot`, when their data has arrived
         if not self._room.for_entries and isinstance(message, Append) and _bring_data(message.entries):
             return
         slot.replica.step(message)
         self._carry_out(slot)
 
-    def _may_create(self, envelope: RaftEnvelope) -> bool:
-        """A message may create a replica that keeps its vote, unless a tombstone covers its id (P5)."""
-        if node_of(envelope.message.to) != self.node:
-            return False
-        return self.log.tombstone_of(envelope.range_id) < envelope.message.to
+    def slot_of(self, range_id: RangeId, to: ReplicaId) -> Slot | None:
+        """Whom a message is for. It may create a replica that keeps its vote, unless a tombstone covers its id (P5)."""
+        slot = self.slots.get(range_id)
+        if slot is not None and slot.replica.replica_id == to:
+            return slot
+        if node_of(to) != self.node or range_id in self._births or range_id in self._ending:
+            return None
+        if slot is None:
+            return self._open_replica(range_id, to, None) if self.log.tombstone_of(range_id) < to else None
+        if slot.replica.replica_id < to:
+            self._owner.on_superseded(range_id)
+        return None
 
     # -- what replicas want done ---------------------------------------------------------------------------
 
@@ -361,7 +408,7 @@ class Store:
             self._mark(slot)
 
     def _mark(self, slot: Slot, output: RaftReady = RaftReady()) -> None:
-        if not slot.marked:
+        if not slot.marked and not slot.gone:
             slot.marked = True
             self._marked.append(slot)
             self._pump_soon()
@@ -379,6 +426,11 @@ class Store:
 
     def _on_descriptor(self, slot: Slot, output: Redescribed) -> None:
         self._owner.on_descriptor(output.descriptor)
+        if output.descriptor.has_removed(slot.replica.replica_id):
+            self.destroy(slot)
+
+    def _on_checksum(self, slot: Slot, output: ToSum) -> None:
+        self._owner.on_checksum(slot.replica, output.effect)
 
     def _on_born(self, slot: Slot, output: Born) -> None:
         """The right half begins once the batch that made it is synced (P5)."""
@@ -396,24 +448,36 @@ class Store:
             self.body.fatal(error)
             return
         old = self.slots.get(right.range_id)
-        while old is not None and old.outstanding is not None:
+        while old is not None and old.outstanding is not None and not old.gone:
             old.idle = self._loop.create_future()
             await old.idle
         self._births.pop(right.range_id, None)
         if old is not None and old.replica.state is not None:
             raise InternalError(f"range {right.range_id} has state before its split")
+        if self._is_stillborn(right, old):
+            batch = WriteBatch()
+            delete_state(batch, self.engine, right.range_id)
+            self.write(batch)
+            return
         state = RangeState.load(self.engine, right.range_id)
         if state is None:
             raise InternalError(f"the split left no state of range {right.range_id}")
         # A message may have created the replica before its split applied: its vote stays (P5). What it was told since
         # its last flush goes unanswered: its successor does not know of it, and might vote otherwise in the same term.
-        if old is not None and old.marked:
-            self._marked.remove(old)
+        if old is not None:
+            old.gone = True
         slot = self._open_replica(right.range_id, state.replica_id, state)
         if handover is not None:
             slot.replica.handover = handover
             self._owner.spawn(self._lead_first(slot), f"first leader of r{right.range_id}")
         self._owner.on_descriptor(right)
+
+    def _is_stillborn(self, right: RangeDescriptor, old: Slot | None) -> bool:
+        """Whether the right half's story here is past its split already (P5)."""
+        mine = right.replica_on(self.node) or 0
+        if right.range_id in self._ending or self.log.tombstone_of(right.range_id) >= mine:
+            return True
+        return old is not None and (old.replica.replica_id != mine or old.replica.raft.hollow)
 
     async def _lead_first(self, slot: Slot) -> None:
         """Stand for election in a right half until somebody leads it: who asks once may find the others before their
@@ -430,6 +494,59 @@ class Store:
         """The batch that made a right half is synced before anything presumes it (P5)."""
         await self.body.engine_io.run(self.engine.sync)
 
+    # -- ends ----------------------------------------------------------------------------------------------
+
+    def hollow(self, slot: Slot, partial: RangeDescriptor | None = None) -> bool:
+        """Delete a replica's state and keep its log, until a snapshot fills it; `partial`: that one's pieces follow.
+        False if that cannot be now."""
+        replica = slot.replica
+        if slot.gone or slot.is_replaced or replica.range_id in self._births:
+            return False
+        batch = WriteBatch()
+        delete_state(batch, self.engine, replica.range_id)
+        if partial is not None:
+            delete_records(batch, partial)
+        put_absence(batch, replica.range_id, Absence(replica.replica_id, partial))
+        self.write(batch)
+        slot.partial = partial
+        replica.lose_state()
+        self._carry_out(slot)
+        return True
+
+    def _on_stranded(self, slot: Slot, output: Stranded) -> None:
+        self.hollow(slot)  # unless its snapshot is here already
+
+    def destroy(self, slot: Slot) -> asyncio.Task[None] | None:
+        """End a replica that is known to be out of its range (G5); None if that cannot be now."""
+        return None if slot.gone or slot.is_replaced else self._end(slot, slot.claims())
+
+    def _on_swallowed(self, slot: Slot, output: Swallowed) -> None:
+        right = self.slots.get(output.right.range_id)
+        if right is not None:
+            self._end(right, [])
+
+    def _end(self, slot: Slot, claims: list[RangeDescriptor]) -> asyncio.Task[None]:
+        replica = slot.replica
+        del self.slots[replica.range_id]
+        self._ending[replica.range_id] = claims
+        slot.gone, slot.incoming, slot.installing, slot.partial = True, None, None, None
+        self._settle(slot)
+        replica.lose_state()
+        self._carry_out(slot)
+        task: asyncio.Task[None] = self._owner.spawn(self._bury(replica), f"end r{replica.range_id}")
+        return task
+
+    async def _bury(self, replica: Replica) -> None:
+        await self.sync()
+        self.log.bury(replica.range_id, replica.replica_id)
+        await self.flush()
+        batch = WriteBatch()
+        delete_state(batch, self.engine, replica.range_id)
+        batch.delete(keys.absence_key(replica.range_id))
+        self.write(batch)
+        await self.sync()
+        del self._ending[replica.range_id]
+
     # -- the flush loop ------------------------------------------------------------------------------------
 
     def tick(self) -> None:
@@ -437,6 +554,8 @@ class Store:
         now_us = self.clock.source.monotonic_us()
         for slot in self.slots.values():
             raft = slot.replica.raft
+            if raft.quiesced:
+                continue
             for silent in raft.silent(now_us):
                 raft.excuse(silent, now_us, self.body.transport.reachable_us(node_of(silent)))
             slot.replica.tick(now_us)
@@ -451,7 +570,7 @@ class Store:
             marked, self._marked = self._marked, []
             for slot in marked:
                 slot.marked = False
-                if slot.outstanding is None and slot.replica.raft.has_ready():
+                if slot.outstanding is None and not slot.gone and slot.replica.raft.has_ready():
                     self._take_ready(slot)
         if not self._flushing and (self._to_persist or self._flush_waiters):
             self._start_flush()
@@ -459,10 +578,6 @@ class Store:
     def _take_ready(self, slot: Slot) -> None:
         ready = slot.replica.raft.ready()
         slot.outstanding = ready
-        if ready.snapshot is None:
-            # The first Ready after it says whether Raft accepted it; if not, it must not stand in the way.
-            slot.incoming = None
-            self._settle(slot)
         if ready.snapshot is not None:
             self._owner.spawn(self._install(slot, ready), f"install r{slot.replica.range_id}")
         elif ready.must_persist:
@@ -521,6 +636,11 @@ class Store:
     def _finish(self, slot: Slot, ready: Ready) -> None:
         """What follows durability, in order: roles, send, apply."""
         replica = slot.replica
+        if slot.idle is not None:
+            slot.idle.set_result(None)
+            slot.idle = None
+        if slot.gone:
+            return
         if ready.soft_state is not None:
             before = replica.leaseholder
             replica.on_soft_state(ready.soft_state)
@@ -534,7 +654,7 @@ class Store:
             send = self._owner.send
             for message in ready.messages:
                 send(node_of(message.to), RaftEnvelope(range_id, message))  # type: ignore[arg-type]
-        if ready.committed:
+        if ready.committed and replica.state is not None:  # it may have been made hollow meanwhile
             try:
                 replica.apply(ready.committed)
             except (OSError, StoreError, CorruptionError) as error:
@@ -547,9 +667,6 @@ class Store:
             if replica.raft.awaits_snapshot(to):  # while this became durable, another may have begun to lead
                 self._owner.start_snapshot(replica, to)
         slot.outstanding = None
-        if slot.idle is not None:
-            slot.idle.set_result(None)
-            slot.idle = None
         replica.raft.advance(ready.number)
         if replica.leaseholder is not None:
             replica.leaseholder.on_lease()
@@ -570,30 +687,22 @@ class Store:
 
     def on_snapshot(self, range_id: RangeId, incoming: IncomingSnapshot, message: SnapshotMessage) -> bool:
         """All of a snapshot has arrived: let Raft judge it. False when this store cannot take it."""
-        slot = self.slots.get(range_id)
-        if range_id in self._births or not self._room.for_entries:
+        slot = self.slot_of(range_id, message.to)
+        if slot is None or not self.may_hold(slot, incoming.descriptor):
             return False
-        if slot is None:
-            if not self._may_create(RaftEnvelope(range_id, message)):
-                return False
-            slot = self._open_replica(range_id, message.to, None)
-        if slot.replica.replica_id != message.to or slot.incoming is not None:
-            return False
-        if slot.replica.state is None and self._overlaps(incoming.descriptor):
-            return False  # a replica created by a message accepts no snapshot that overlaps another (P5)
-        if self._overlaps_incoming(slot, incoming.descriptor):
+        if slot.partial != (incoming.descriptor if incoming.in_place else None):
             return False
         slot.incoming = incoming
         slot.replica.step(message)
         self._carry_out(slot)
-        if not slot.marked and slot.outstanding is None:
+        if not slot.replica.raft.is_restoring:
             slot.incoming = None
         return True
 
     async def installed(self, range_id: RangeId) -> None:
         """Return when what `on_snapshot` took of a range is in place, or was refused by Raft."""
         slot = self.slots.get(range_id)
-        while slot is not None and (slot.incoming is not None or slot.installing is not None):
+        while slot is not None and slot.is_replaced:
             if slot.settled is None:
                 slot.settled = self._loop.create_future()
             await asyncio.shield(slot.settled)
@@ -604,50 +713,41 @@ class Store:
             slot.settled.set_result(None)
             slot.settled = None
 
-    def _overlaps(self, descriptor: RangeDescriptor) -> bool:
-        """Whether keys of another range here are among the descriptor's: held, being born, or being installed."""
-        claims = list(self._births.values())
-        for slot in self.slots.values():
-            if slot.replica.state is not None:
-                claims.append(slot.replica.state.descriptor)
-            if slot.installing is not None:
-                claims.append(slot.installing)
-        return any(c.range_id != descriptor.range_id and _overlap(c, descriptor) for c in claims)
-
-    def _overlaps_incoming(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
-        """Whether another range's snapshot that Raft has not judged yet brings keys of the descriptor's.
-
-        A left half's from before its split, say, and its right half's: whichever came second is sent again.
-        """
-        return any(
-            other is not slot
-            and other.incoming is not None
-            and _overlap(other.incoming.descriptor, descriptor)
-            for other in self.slots.values()
-        )
+    def may_hold(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
+        """Whether a replica can take a snapshot of these keys now (invariant 4). Of a left half's from before its
+        split and its right half's, whichever comes second is sent again."""
+        if slot.gone or slot.is_replaced or descriptor.range_id in self._births or not self._room.for_entries:
+            return False
+        claims = [claim for other in self.slots.values() if other is not slot for claim in other.claims()]
+        claims += [*self._births.values(), *(claim for held in self._ending.values() for claim in held)]
+        return not any(descriptor.overlaps(claim) for claim in claims)
 
     async def _install(self, slot: Slot, ready: Ready) -> None:
         """Rule P4: intent synced, data synced in one batch, log reset, then onwards."""
+        # A merge may end the replica at any of the waits.
+        if slot.gone:
+            return
         snapshot, incoming = ready.snapshot, slot.incoming
-        slot.incoming = None
         if snapshot is None or incoming is None:
             raise InternalError("Raft accepted a snapshot that is not here")
-        slot.installing = incoming.descriptor
-        try:
-            await self._announce(slot, snapshot)
-            self.engine.write(self._snapshot_batch(slot.replica, incoming))
-            await self.body.engine_io.run(self.engine.sync)
-        except (OSError, TxndbError) as error:
-            self.body.fatal(error)
+        slot.incoming, slot.installing = None, incoming.descriptor
+        await self._announce(slot, snapshot)
+        if slot.is_replaced:
+            # Nobody reads the old state out of the new one's keys.
+            slot.replica.forget_state()
+            self.write(self._snapshot_batch(slot.replica, incoming))
+            await self.sync()
+        if slot.is_replaced:
+            (slot.log.truncate if snapshot.keeps_log else slot.log.reset)(snapshot.index, snapshot.term)
+            self._write_hard_state(slot, ready)
+            await self.flush()
+        if not slot.is_replaced:
             return
-        slot.log.reset(snapshot.index, snapshot.term)
-        self._write_hard_state(slot, ready)
-        await self.flush()
         state = RangeState.load(self.engine, slot.replica.range_id)
         if state is None:
             raise InternalError("an installed snapshot left no state")
         slot.replica.state = state
-        slot.installing = None
+        slot.installing = slot.partial = None
         self._settle(slot)
         self._owner.on_descriptor(state.descriptor)
         self._finish(slot, ready)
@@ -659,17 +759,13 @@ class Store:
 
     def _snapshot_batch(self, replica: Replica, incoming: IncomingSnapshot) -> WriteBatch:
         batch = WriteBatch()
-        old = replica.state.descriptor if replica.state is not None else None
-        for descriptor in [incoming.descriptor] if old is None else [old, incoming.descriptor]:
-            if self._overlaps(descriptor):
-                raise InternalError(
-                    f"a snapshot of range {replica.range_id} would delete keys of another range"
-                )
-            for start, end in keys.replicated_spans(descriptor):
-                batch.delete_range(start, end)
+        range_id = replica.range_id
+        if not incoming.in_place:
+            delete_state(batch, self.engine, range_id)
+            delete_records(batch, incoming.descriptor)
         for key, value in incoming.pairs:
             batch.put(key, value)
-        range_id = replica.range_id
+        batch.delete(keys.absence_key(range_id))
         batch.put(keys.settings_key(range_id), incoming.settings)
         batch.put(keys.applied_key(range_id), incoming.applied)
         batch.put(keys.replica_key(range_id), replica.replica_id.to_bytes(8, "big"))
@@ -679,8 +775,8 @@ class Store:
 
     async def compact(self) -> None:
         """Truncate logs below what is durable in the engine (P3), and write memtables out when they have grown."""
-        points = {range_id: self._truncation_point(slot) for range_id, slot in self.slots.items()}
-        grown = {range_id: point for range_id, point in points.items() if point is not None}
+        points = {slot: self._truncation_point(slot) for slot in self.slots.values()}
+        grown = {slot: point for slot, point in points.items() if point is not None}
         if not grown and not self.engine.needs_flush():
             return
         try:
@@ -691,9 +787,9 @@ class Store:
         except (OSError, TxndbError) as error:
             self.body.fatal(error)
             return
-        for range_id, (index, term) in grown.items():
-            slot = self.slots.get(range_id)
-            if slot is not None and slot.log.first_index() <= index:
+        for slot, (index, term) in grown.items():
+            state = slot.replica.state  # it may have been rebuilt meanwhile, from an earlier index
+            if state is not None and slot.log.first_index() <= index <= state.applied_index:
                 slot.log.truncate(index, term)
         await self.flush()
 
@@ -707,6 +803,8 @@ class Store:
         if state is None or slot.installing is not None:
             return None
         index, log, options = state.applied_index, slot.log, self._raft_options
+        if not self._is_worth_cutting(log, index):
+            return None
         if replica.raft.role is Role.LEADER:
             kept = log.longest_tail(options.keep_bytes) - 1
             silent = max(kept, state.applied_index - options.keep_entries)
@@ -715,11 +813,13 @@ class Store:
                 # Who installs a snapshot says nothing meanwhile.
                 answers = peer.active_us > heard_us or peer.state == "snapshot"
                 index = min(index, max(peer.match, kept if answers else silent))
-        count = index - log.first_index()
-        if count < options.truncate_entries_min:
-            if count < 0 or log.longest_tail(LOG_TRUNCATE_BYTES_MIN) <= log.first_index():
-                return None
-        return index, log.term(index)
+        return (index, log.term(index)) if self._is_worth_cutting(log, index) else None
+
+    def _is_worth_cutting(self, log: Any, index: int) -> bool:
+        count: int = index - log.first_index()
+        if count >= self._raft_options.truncate_entries_min:
+            return True
+        return count >= 0 and log.longest_tail(LOG_TRUNCATE_BYTES_MIN) > log.first_index()
 
     async def look_at_disk(self) -> None:
         """Proposals are refused before the reserve is touched; it is set aside again when there is room (P1)."""
@@ -741,11 +841,21 @@ class Store:
             else:
                 self.body.event("disk: full; this node's replicas fall behind until there is room")
 
-    def wake_all(self) -> None:
-        """A peer is gone: whoever sleeps must find out whether it led."""
+    def on_away(self, peer: NodeId) -> None:
+        """A peer is out of reach: whoever sleeps under its lead needs another leader."""
         for slot in self.slots.values():
-            slot.replica.wake()
-            self._carry_out(slot)
+            if node_of(slot.replica.raft.leader) == peer:
+                slot.replica.wake()
+                self._carry_out(slot)
+
+    def on_back(self, peer: NodeId) -> None:
+        """It is there again: its replicas hear from their leaders, which may have gone to sleep without them."""
+        self.absent.discard(peer)
+        for slot in self.slots.values():
+            replica = slot.replica
+            if replica.leaseholder is not None and peer in map(node_of, replica.raft.config.members):
+                replica.wake()
+                self._carry_out(slot)
 
     def attest_when_idle(self) -> None:
         """When the queue has emptied, an empty flush attests the last one (P6)."""
@@ -759,6 +869,11 @@ class Store:
             if replica.leaseholder is not None and replica.leaseholder.serving:
                 yield replica
 
+    def descriptor_of(self, range_id: RangeId) -> RangeDescriptor | None:
+        """As the replica here has applied it."""
+        slot = self.slots.get(range_id)
+        return slot.replica.state.descriptor if slot is not None and slot.replica.state is not None else None
+
     def descriptors(self) -> list[RangeDescriptor]:
         """The descriptors of all initialised replicas here."""
         states = (slot.replica.state for slot in self.slots.values())
@@ -769,6 +884,9 @@ class Store:
         for slot in self.slots.values():
             if slot.installing is None:
                 slot.replica.validate()
+        held = sorted((one.start, one.end) for one in self.descriptors())
+        if any(left[1] > right[0] for left, right in pairwise(held)):
+            raise InternalError(f"invariant 4: replicas overlap: {held}")
 
     def close(self) -> None:
         """Stop pumping; the owner closes log and engine."""
@@ -784,4 +902,7 @@ _CARRIED_OUT: Final[dict[type, Any]] = {
     Redescribed: Store._on_descriptor,
     Born: Store._on_born,
     Collected: Store._on_collected,
+    Swallowed: Store._on_swallowed,
+    Stranded: Store._on_stranded,
+    ToSum: Store._on_checksum,
 }

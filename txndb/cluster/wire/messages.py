@@ -10,6 +10,7 @@ from typing import Annotated
 
 import msgspec
 
+from txndb.cluster.policy import Policy
 from txndb.errors import ProtocolError
 from txndb.ids import AttemptId, NodeId, RangeId
 from txndb.raft.types import NATURAL, AnyMessage
@@ -115,6 +116,27 @@ class NotifyAgain(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False
     number: int
 
 
+class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
+    """The sender lives, and holds so much. Since cluster version 3."""
+
+    policy_version: int
+    """Of the policy that it has synced."""
+    able: bool
+    """Whether it has room, trusts its clock and is not about to stop."""
+    receiving: bool
+    replicas: int
+    leases: int
+    load: int
+    silent: list[NodeId]
+    """Whom it has not heard for `node_dead_after`."""
+
+
+class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
+    """The policy as the sender knows it. Since cluster version 3."""
+
+    policy: Policy
+
+
 Item = (
     RaftEnvelope
     | KvRequest
@@ -127,6 +149,8 @@ Item = (
     | SessionMessage
     | Notified
     | NotifyAgain
+    | Report
+    | PolicyNews
 )
 
 _encoder = msgspec.msgpack.Encoder()

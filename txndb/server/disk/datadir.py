@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +23,7 @@ from txndb.errors import ProtocolError, StoreError
 from txndb.server.disk.files import sync_directory
 
 _ADDRESSES: Final = "addresses"
+_QUARANTINE: Final = "QUARANTINE"
 _OURS: Final = frozenset(("LOCK", "log", "engine", _ADDRESSES, f"{_ADDRESSES}.new", "lost+found"))
 """What a node finds in its directory; the last is what file systems put into a fresh one."""
 
@@ -42,6 +44,7 @@ class DataDir:
         node's data, or it cannot be used."""
         try:
             must_not_be_foreign(path)
+            _must_not_be_quarantined(path)
             for directory in (path, path / "log", path / "engine"):
                 if not directory.is_dir():
                     directory.mkdir(parents=True, exist_ok=True)
@@ -96,9 +99,24 @@ class DataDir:
         """Replace what `addresses` returns, atomically."""
         write_atomically(self.path / _ADDRESSES, msgspec.json.encode(addresses) + b"\n")
 
+    def quarantine(self, reason: str) -> None:
+        """Keep the node from starting again. One that is restarted until it meets its damage again would never be
+        silent for long enough to be replaced."""
+        with suppress(StoreError):
+            write_atomically(self.path / _QUARANTINE, reason.encode() + b"\n")
+
     def close(self) -> None:
         """Let the next process in."""
         os.close(self._lock_fd)
+
+
+def _must_not_be_quarantined(path: Path) -> None:
+    note = path / _QUARANTINE
+    if note.exists():
+        raise StoreError(
+            f"the data directory {path} is quarantined: {note.read_text(errors='replace').strip()}",
+            hint=f"Start a node with an empty directory in its place. If this is the only copy, remove {note}.",
+        )
 
 
 def must_not_be_foreign(path: Path) -> None:

@@ -22,6 +22,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
+from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol, cast
 
@@ -242,10 +243,14 @@ class Peer:
         if self._connection is None:
             self._kick.set()
 
-    async def close(self) -> None:
-        """Send what is queued and hang up."""
+    def hang_up(self) -> None:
+        """Send what is queued, and dial no more."""
         self._flush()
         self._task.cancel()
+
+    async def close(self) -> None:
+        """The same; returns when it is over."""
+        self.hang_up()
         await asyncio.gather(self._task, return_exceptions=True)
 
     def _flush(self) -> None:
@@ -404,7 +409,7 @@ class Incoming(asyncio.Protocol):
         node, incarnation = (local.node, local.incarnation) if local else (0, 0)
         self.transport.write(encode_welcome(Welcome(VERSION, node, incarnation, error)))
         if error or local is None:
-            if local is not None:
+            if local is not None and self._registry.is_new_refusal(hello.node, error):
                 self._registry.event(f"refused the connection of node {hello.node} ({self._who()}): {error}")
             self.transport.close()
             return []
@@ -429,6 +434,14 @@ class IncomingRegistry:
         self._connections: dict[Incoming, None] = {}
         self._strangers: dict[Incoming, None] = {}
         self._incarnations: dict[NodeId, int] = {}
+        self._refusals: deque[tuple[int, str]] = deque(maxlen=UNIDENTIFIED_MAX)
+
+    def is_new_refusal(self, node: int, why: str) -> bool:
+        """Whether it is worth a line: members go on dialling whoever had this address before."""
+        if (node, why) in self._refusals:
+            return False
+        self._refusals.append((node, why))
+        return True
 
     def refusal(self, hello: Hello) -> str:
         """Why a hello is not acceptable; empty when it is."""

@@ -228,6 +228,12 @@ class ServerTransport:
         self._addresses[node] = address
         self._connect(node, address)
 
+    def forget(self, node: NodeId) -> None:
+        """A member is gone for good: it is not dialled any more."""
+        self._addresses.pop(node, None)
+        if (peer := self.peers.pop(node, None)) is not None:
+            peer.hang_up()
+
     def reachable_us(self, node: NodeId) -> int:
         """For how long a member has been reachable, whether its process has time to answer or not."""
         peer = self.peers.get(node)

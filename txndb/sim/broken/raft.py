@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from txndb.ids import ReplicaId
 from txndb.raft.core import Raft
 from txndb.raft.types import NO_REPLICA, HardState, Ready, Role
 from txndb.sim.broken.variants import Variant
@@ -25,9 +26,10 @@ def _forget_the_vote(raft: Raft) -> HardState:
     return HardState(raft._last_term, NO_REPLICA, raft.commit)
 
 
-def _count_the_farthest(raft: Raft) -> list[int]:
+def _count_the_farthest(raft: Raft) -> dict[ReplicaId, int]:
     """As if everybody held what one voter holds."""
-    return [max(_durable_indexes(raft))]
+    held = _durable_indexes(raft)
+    return dict.fromkeys(held, max(held.values()))
 
 
 def _lease_by_hope(raft: Raft) -> int:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from contextvars import Context
 from functools import partial
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.replicas.store import Slot
-from txndb.errors import TxndbError, UnavailableError
+from txndb.errors import InternalError, TxndbError, UnavailableError
 from txndb.ids import RangeId
 from txndb.limits import NodeLimits
 from txndb.raft.types import Role
@@ -48,10 +49,21 @@ class NodeBrain:
 
     def __init__(self, node: Node, body: SimBody) -> None:
         self.node = node
+        self._body = body
         self._locked = body.host.shared.moments.locked[f"n{body.host.machine}"]
 
     async def start(self, join: list[str], advertise: str) -> None:
+        self.node.spawn(self._stop_when_retired(), "retirement")
         await self.node.start(join, advertise)
+
+    async def _stop_when_retired(self) -> None:
+        await self.node.retired.wait()
+        host = self._body.host
+        host.shared.loop.create_task(host.retire(), context=Context())
+
+    def begin(self, work: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> None:
+        """From outside: have the node run something as a task of its own."""
+        self._body.incarnation.call_soon(lambda: self.node.spawn(work(*arguments), "operator"))
 
     async def new_session(self, user: str, database: str) -> SqlSession:
         session: SqlSession = await self.node.new_session(user, database, {})
@@ -98,8 +110,7 @@ class NodeBrain:
         return {id_: slot.replica.raft.commit for id_, slot in self._slots().items()}
 
     def installs(self) -> bool:
-        slots = [slot for slot in self._slots().values() if slot.replica.state is not None]
-        return any(slot.incoming is not None or slot.installing is not None for slot in slots)
+        return any(slot.is_replaced and slot.log.truncation_known for slot in self._slots().values())
 
     def leads(self) -> list[int]:
         try:
@@ -126,7 +137,7 @@ class NodeBrain:
     def applied(self, after: dict[int, int]) -> dict[int, list[tuple[int, int]]]:
         found = {}
         for range_id, slot in self._slots().items():
-            if slot.incoming is not None or slot.installing is not None:
+            if slot.is_replaced:
                 continue  # Raft counts the snapshot as applied, but the log still holds what it will replace
             log = slot.log
             low = max(after.get(range_id, 0) + 1, log.first_index())
@@ -143,6 +154,8 @@ class NodeBrain:
 
     def validate(self) -> None:
         self.node.validate()
+        if self.node.placement.consistency.differing_count:
+            raise InternalError("a check has found replicas that differ")
 
     def replica_digests(self) -> dict[int, tuple[int, bytes]]:
         return self.node.replica_digests()
@@ -169,6 +182,8 @@ async def open_node(body: SimBody) -> Node:
         outcome_ttl_us=shared.outcome_ttl_us,
         catalog_lease_us=shared.catalog_lease_us,
         raft=shared.raft,
+        policy=shared.policy,
+        locality=body.host.locality,
         new_replica=new_replica,
     )
     return await Node.open(body, options)

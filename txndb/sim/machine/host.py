@@ -25,6 +25,7 @@ from txndb.clock import TimeSource
 from txndb.cluster.body import IoExecutor, Rand, Transport
 from txndb.cluster.identity import SPOKEN
 from txndb.cluster.options import RaftOptions
+from txndb.cluster.policy import Policy
 from txndb.errors import TxndbError
 from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
 from txndb.sim.machine.bucket import Bucket
@@ -144,6 +145,7 @@ class Machinery(msgspec.Struct, frozen=True):
     catalog_lease_us: int = CATALOG_LEASE_US
     outcome_ttl_us: int = OUTCOME_TTL_US
     raft: RaftOptions = RaftOptions()
+    policy: Policy = Policy()
     page_rows: int = 0
     """How many rows a scan's page has at most; 0: as many as usual."""
     promises: Promises | None = None
@@ -245,6 +247,7 @@ class SimHost:
         self.copies = 0
         self.moves = 0
         """How often its data directory was taken to another host."""
+        self.locality: dict[str, str] = {}
         self.speaks = SPOKEN
         """The newest cluster version that the program on it understands."""
         self._on_stop: dict[int, Callable[[], None]] = {}
@@ -347,6 +350,13 @@ class SimHost:
         finally:
             if incarnation is self.incarnation:
                 self.kill()
+
+    async def retire(self) -> None:
+        """Its node is decommissioned: it stops, and nobody starts it again."""
+        self.lost = True
+        self.shared.trace.counts["decommissioned"] += 1
+        await self.stop()
+        self.kill()
 
     def power_off(self) -> None:
         """Power loss: what was not synced may be gone."""

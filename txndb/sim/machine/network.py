@@ -323,6 +323,9 @@ class SimTransport:
             else:
                 self._dial_later(node, 0)
 
+    def forget(self, node: NodeId) -> None:
+        self.addresses.pop(node, None)
+
     def reachable_us(self, node: NodeId) -> int:
         """A process that is held up is reachable; one whose frames are held up is not."""
         connection, network = self.peers.get(node), self.network
@@ -370,6 +373,7 @@ class SimTransport:
         timer = network.loop.call_at_us(
             network.loop.now_us + _SNAPSHOT_TIMEOUT_US, _fail, answer, "the snapshot was not answered in time"
         )
+        answer.add_done_callback(lambda _: stream.fail("the receiver has answered"))
         try:
             await self._hop(target)
             target.accept_snapshot(self, network.wire(header, "snapshot"), stream, answer)
@@ -380,6 +384,8 @@ class SimTransport:
             stream.finish()
             return await answer
         except UnavailableError:
+            if answer.done():  # before the end of the stream
+                return answer.result()
             stream.fail("the sender gave up")
             raise
         finally:
@@ -426,7 +432,7 @@ class SimTransport:
     def _dial(self, peer: NodeId) -> None:
         """Try to connect, again and again while this process lives (runs as it)."""
         network = self.network
-        if peer in self.peers:
+        if peer in self.peers or peer not in self.addresses:
             return
         target = network.listeners.get(self.addresses[peer])
         if (

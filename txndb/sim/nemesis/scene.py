@@ -1,7 +1,7 @@
 """What a fault acts upon: the machines, the network, the options, the story, and the fault's own chance.
 
-Invariant: at most one machine of a run loses synced data, for replicas are not replaced: a second one could take the
-quorum of a range. `victim` hands that machine out, once.
+Invariant: at most one machine of a run loses synced data, for a second one could take the quorum of a range that is
+not repaired yet. `victim` hands that machine out, once.
 """
 
 from __future__ import annotations

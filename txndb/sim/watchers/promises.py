@@ -20,12 +20,12 @@ It decides nothing and changes nothing: a run is the same with and without it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from txndb.ids import RangeId, Timestamp
 from txndb.raft.core import Raft
-from txndb.raft.types import AnyMessage, Entry, Role, SnapshotMessage, SoftState, TimeoutNow
+from txndb.raft.types import AnyMessage, Config, Entry, Role, SnapshotMessage, SoftState, TimeoutNow
 from txndb.ranges import api
 from txndb.ranges.command import (
     BoundCommand,
@@ -36,10 +36,11 @@ from txndb.ranges.command import (
     PrepareCommand,
 )
 from txndb.ranges.leaseholder import Handle, Leaseholder
-from txndb.ranges.outputs import Answer, Output
+from txndb.ranges.outputs import Answer, Output, Swallowed
 from txndb.ranges.replica import QUIESCE_TICKS, Replica
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.moments import Moments
+from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
 
 
 class Promises:
@@ -107,6 +108,17 @@ class Promises:
             )
         self._read_ts.setdefault(right, self._read_ts.get(left, Timestamp(0)))
 
+    def on_merge(self, left: RangeId, right: RangeId) -> None:
+        """What was read in the right counts as read in the left (promise 2)."""
+        self._read_ts[left] = max(
+            self._read_ts.get(left, Timestamp(0)), self._read_ts.pop(right, Timestamp(0))
+        )
+
+    def on_placement(self, name: str, range_id: RangeId, findings: Iterable[str]) -> None:
+        """What `txndb.sim.watchers.placement` has found."""
+        for finding in findings:
+            self._problem(f"placement: {name}, in range {range_id}, {finding}")
+
     def _keeps_read_ts(self, name: str, holder: Leaseholder) -> None:
         promised = self._read_ts.get(holder.state.range_id, 0)
         if self._clocks_hold and holder.read_ts < promised:
@@ -144,6 +156,7 @@ class WatchedReplica(Replica):
         self._moments = moments
         self._locked = moments.locked[name]
         self._name = name
+        self._closed_reads = ClosedReads()
         self._known = Timestamp(0)
         """`max_applied_ts` before the entries that are being applied."""
         self._sound: tuple[RangeState | None, int] = (None, 0)
@@ -227,6 +240,8 @@ class WatchedReplica(Replica):
 
     def on_output(self, output: Output) -> None:
         """The replica wants something done: an answer to a read is a promise."""
+        if isinstance(output, Swallowed):
+            self._promises.on_merge(self.range_id, output.right.range_id)
         if isinstance(output, Answer) and isinstance(output.response, api.Values | api.Rows):
             if self.leaseholder is not None:
                 self._promises.on_answer(self._name, self.leaseholder)
@@ -234,7 +249,14 @@ class WatchedReplica(Replica):
     def apply(self, entries: Sequence[Entry]) -> None:
         self._known = self.state.max_applied_ts if self.state is not None else Timestamp(0)
         super().apply(entries)
+        findings = (*judge_commit(self.raft, entries), *self._closed_reads.judge(self))
+        self._promises.on_placement(self._name, self.range_id, findings)
         self._locked.has_come()
+
+    def reconfigure(self, config: Config) -> None:
+        before = self.raft.config
+        super().reconfigure(config)
+        self._promises.on_placement(self._name, self.range_id, judge_change(self.raft, before))
 
     def _on_split(self, leaseholder: Leaseholder | None, effect: Effect) -> None:
         right, state = effect.right, self.state

@@ -14,7 +14,7 @@ Driven by the node's store: engine.sync(), reconcile, apply_actions, a flush, th
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 import msgspec
 
@@ -70,9 +70,9 @@ class DeleteData(msgspec.Struct, frozen=True, tag=True):
 Action = CompleteReset | SetTruncation | RaiseCommit | DeleteData
 
 
-def reconcile(log: RaftLog, applied: Mapping[int, AppliedState]) -> list[Action]:
+def reconcile(log: RaftLog, applied: Mapping[int, AppliedState], hollow: Container[int] = ()) -> list[Action]:
     """What to do, by range id; the engine is synced (P4). `CorruptionError` when log and engine contradict each
-    other."""
+    other. `hollow`: ranges whose state was given up on purpose (G8)."""
     actions: list[Action] = []
     known = dict(log.replicas())
     tombstones = log.tombstones()
@@ -88,7 +88,7 @@ def reconcile(log: RaftLog, applied: Mapping[int, AppliedState]) -> list[Action]
             actions += _reconcile_replica(log.replica(range_id, log_replica_id), state)
     for range_id, replica_id in known.items():
         replica = log.replica(range_id, replica_id)
-        if replica.truncation[0] > 0:
+        if replica.truncation[0] > 0 and range_id not in hollow:
             raise CorruptionError(
                 f"range {range_id}: the raft log begins after {replica.truncation[0]}, but the store has no data of it"
             )

@@ -1,0 +1,74 @@
+"""Tells where ranges are: a leader sends its range's descriptor to all members, and writes it to the meta index."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.messages import Descriptors
+from txndb.errors import OutcomeUnknownError, RetryError, UnavailableError
+from txndb.ids import RangeId
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.leaseholder import NEWEST
+from txndb.storage import mvcc
+from txndb.txn.api import Lock, Txn
+from txndb.txn.routing import decode_descriptor, encode_descriptor, meta_key
+from txndb.txn.run import run
+
+WRITTEN_TOGETHER_MAX: Final = 100
+ATTEMPTS_MAX: Final = 10
+
+
+class RangeIndex:
+    """One node's part."""
+
+    def __init__(self, node: NodeRole) -> None:
+        self._node = node
+        self.due: dict[RangeId, RangeDescriptor] = {}
+        self._writing = False
+
+    def publish(self, descriptor: RangeDescriptor) -> None:
+        """Of a range that is led here."""
+        for peer in self._node.live_peers:
+            self._node.send(peer, Descriptors([descriptor]))
+        # Where the index has a replica here, that tells without a transaction that there is nothing to do.
+        row, _ = mvcc.get(self._node.engine, meta_key(descriptor.end), NEWEST)
+        if row is None or _is_older(row, descriptor):
+            self.due[descriptor.range_id] = descriptor
+
+    def on_tick(self) -> None:
+        """Write what is due."""
+        if self.due and not self._writing:
+            self._writing = True
+            self._node.spawn(self._write(list(self.due.values())[:WRITTEN_TOGETHER_MAX]), "meta index")
+
+    async def _write(self, descriptors: list[RangeDescriptor]) -> None:
+        async def write(txn: Txn) -> None:
+            rows = await txn.get([meta_key(one.end) for one in descriptors], Lock.EXCLUSIVE)
+            for row, one in sorted(zip(rows, descriptors, strict=True), key=lambda each: each[1].generation):
+                if row is None or _is_older(row, one):
+                    await _put(txn, one)
+            await txn.commit()
+
+        try:
+            with suppress(UnavailableError, RetryError, OutcomeUnknownError):  # they stay due
+                await run(self._node, write, attempts_max=ATTEMPTS_MAX)
+                for one in descriptors:
+                    if self.due.get(one.range_id) == one:
+                        del self.due[one.range_id]
+        finally:
+            self._writing = False
+
+
+async def _put(txn: Txn, descriptor: RangeDescriptor) -> None:
+    txn.put(meta_key(descriptor.end), encode_descriptor(descriptor))
+    if descriptor.neighbour:  # borders that were merged away
+        async for rows in txn.scan(meta_key(descriptor.start) + b"\0", meta_key(descriptor.end)):
+            for key, row in rows:
+                if _is_older(row, descriptor):
+                    txn.delete(key)
+
+
+def _is_older(row: bytes, descriptor: RangeDescriptor) -> bool:
+    return decode_descriptor(row).generation < descriptor.generation

@@ -1,0 +1,98 @@
+"""Sends reads of the past to the nearest replica, and to the leaseholder if that cannot answer (G15).
+
+A range closes timestamps while it is written, and for a while after a gateway has said that it reads its past. So the
+first such read of a range that sleeps goes to its leaseholder and wakes it; the following ones stay near.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from txndb.cluster.role import NodeRole
+from txndb.errors import UnavailableError
+from txndb.ids import NodeId, RangeId, Timestamp, make_timestamp
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.stale import settled_ts
+from txndb.txn.routing import raise_refused
+
+PAST_US: Final = 2_000_000
+"""What is younger is hardly closed anywhere."""
+REMIND_US: Final = 3_000_000
+"""So often the leaseholder is told while the past is read: it may be another one by now."""
+LAG_US: Final = 4_000_000
+"""Of `follower_read_timestamp()`, beside clock error: closing once a second, and an election or two."""
+
+
+class NearbyReads:
+    """One gateway's."""
+
+    def __init__(self, node: NodeRole) -> None:
+        self._node = node
+        self._reminded_us: dict[RangeId, int] = {}
+        self.served_count = 0
+
+    async def send(
+        self, key: bytes, request: api.SnapshotGet | api.SnapshotScan, deadline_us: int
+    ) -> api.Response:
+        """As `Sender.send`."""
+        node = self._node
+        here = await node.sender.route(key, deadline_us)
+        is_past = request.at < node.clock.earliest() - make_timestamp(PAST_US)
+        if is_past:
+            self._remind(here)
+        answer, slot = None, node.store.slots.get(here.range_id)
+        if slot is not None:
+            answer = slot.replica.read_closed(request)
+        elif is_past and (near := self._nearest(here)):
+            with suppress(UnavailableError):
+                answer, _ = await node.sender.client.call(near, here.range_id, request, deadline_us)
+        if isinstance(answer, api.Values | api.Rows | api.Refused):
+            self.served_count += 1
+            return raise_refused(answer)
+        return await node.sender.send(key, request, deadline_us)
+
+    def follower_timestamp(self) -> Timestamp:
+        """One that every replica in touch with its leader has closed."""
+        clock = self._node.clock
+        return Timestamp(clock.earliest() - make_timestamp(LAG_US + 2 * clock.error_bound_us))
+
+    async def newest(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
+        """The newest timestamp at which these keys can be read without a leaseholder."""
+        node = self._node
+        at, deadline_us = node.clock.earliest(), node.sender.deadline_us()
+        for start, end in spans:
+            while start < end:
+                here = await node.sender.route(start, deadline_us)
+                self._remind(here)
+                slot = node.store.slots.get(here.range_id)
+                state = slot.replica.state if slot is not None else None
+                settled = self.follower_timestamp() if state is None else settled_ts(state, start, end)
+                at = min(at, settled if state is None or settled >= state.gc_threshold else Timestamp(0))
+                start = here.end
+        return at
+
+    def _nearest(self, here: RangeDescriptor) -> NodeId | None:
+        """Among equals, each gateway has its own."""
+        node = self._node
+        mine = {f"{key}={value}" for key, value in node.options.locality.items()}
+        holders = [
+            m for m in node.all_members() if here.replica_on(m.node) and m.node not in node.store.absent
+        ]
+        turn = (node.node + here.range_id) % max(len(holders), 1)
+        in_turn = holders[turn:] + holders[:turn]
+        nearest = max(in_turn, key=lambda one: len(mine.intersection(one.locality.split(","))), default=None)
+        return None if nearest is None else nearest.node
+
+    def _remind(self, here: RangeDescriptor) -> None:
+        node, now_us = self._node, self._node.body.time.monotonic_us()
+        due = now_us - self._reminded_us.get(here.range_id, -REMIND_US) >= REMIND_US
+        if due and len(here.replicas) > 1 and node.version_in_use >= 3:
+            self._reminded_us[here.range_id] = now_us
+            node.spawn(self._ask_to_close(here.start), "closing")
+
+    async def _ask_to_close(self, key: bytes) -> None:
+        with suppress(UnavailableError):
+            await self._node.sender.send(key, api.Close(key), self._node.sender.deadline_us(REMIND_US))

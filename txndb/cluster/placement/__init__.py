@@ -1,0 +1,1 @@
+"""Where replicas and leases are: repair, balance, merges, and members that leave."""

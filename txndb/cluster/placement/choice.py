@@ -1,0 +1,164 @@
+"""Which replica of a range should move where, and who should lead it (G10, G11). Values in, a value out.
+
+A set of voters is judged by its faults, gravest first: replicas on nodes that are dead or leaving, constraints not met,
+replicas that share a locality. A change must lessen them, or leave them equal and even out counts beyond a margin.
+Nothing is remembered between two choices, so a new leader goes on where the old one stopped.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping, Sequence
+from itertools import combinations
+from typing import Final, NamedTuple
+
+import msgspec
+
+from txndb.cluster.policy import Zone, meets
+from txndb.ids import NodeId
+from txndb.raft.quorum import majority_value
+
+NOBODY: Final = NodeId(0)
+TIERS_MAX: Final = 6
+MARGIN_PERCENT: Final = 5
+LOAD_MIN: Final = 200
+"""Requests a second by which two nodes must differ for a lease to move because of it."""
+
+
+class View(msgspec.Struct):
+    """A member, as placement sees it."""
+
+    node: NodeId
+    locality: tuple[str, ...] = ()
+    live: bool = False
+    dead: bool = False
+    leaving: bool = False
+    takes: bool = False
+    """Whether it may be given replicas and leases."""
+    receiving: bool = False
+    replicas: int = 0
+    leases: int = 0
+    load: int = 0
+
+
+class Reason(enum.IntEnum):
+    """Why replicas change, the most urgent first."""
+
+    REPAIR = 0
+    DECOMMISSION = 1
+    ZONE = 2
+    MERGE = 3
+    BALANCE = 4
+
+
+class Change(NamedTuple):
+    """One voter more, one less, or one for another."""
+
+    reason: Reason
+    add: NodeId
+    remove: NodeId
+
+
+def faults(voters: Sequence[View], zone: Zone) -> tuple[int, ...]:
+    """Less is better."""
+    unmet = sum(
+        max(0, (count or len(voters)) - sum(meets(one.locality, demands) for one in voters))
+        for demands, count in zone.constraints
+    )
+    crowding = (
+        sum(
+            len(a.locality) >= tiers and a.locality[:tiers] == b.locality[:tiers]
+            for a, b in combinations(voters, 2)
+        )
+        for tiers in range(1, TIERS_MAX + 1)
+    )
+    return (sum(one.dead for one in voters), sum(one.leaving for one in voters), unmet, *crowding)
+
+
+def is_uneven(more: int, fewer: int) -> bool:
+    """Whether moving one is worth it: it must not turn the difference round."""
+    return more - fewer >= max(2, more * MARGIN_PERCENT // 100)
+
+
+def choose_change(
+    voters: Sequence[View], others: Sequence[View], zone: Zone, *, balance: bool
+) -> Change | None:
+    """The next step for a range with these voters; `others` are the nodes that might be added."""
+    if not _has_quorum(voters):
+        return None
+    able = [one for one in others if one.takes and zone.admits(one.locality)]
+    if len(voters) > zone.num_replicas:
+        out = min(voters, key=lambda one: (one.live, faults(_without(voters, one), zone), -one.replicas))
+        return Change(Reason.ZONE, NOBODY, out.node)
+    if not able:
+        return None
+    if len(voters) < zone.num_replicas and not any(one.dead for one in voters):
+        best = min(able, key=lambda one: (faults([*voters, one], zone), one.replicas))
+        return Change(Reason.REPAIR, best.node, NOBODY)
+    return _choose_swap(voters, able, zone, balance)
+
+
+def _choose_swap(voters: Sequence[View], able: Sequence[View], zone: Zone, balance: bool) -> Change | None:
+    def after(swap: tuple[View, View]) -> tuple[tuple[int, ...], int]:
+        return faults([*_without(voters, swap[0]), swap[1]], zone), swap[1].replicas - swap[0].replicas
+
+    out, new = min(((out, new) for out in voters for new in able), key=after)
+    if out.dead or out.leaving:
+        return Change(Reason.REPAIR if out.dead else Reason.DECOMMISSION, new.node, out.node)
+    if not all(one.live for one in voters):
+        return None  # who is silent may be back in a moment (G10)
+    before, then = faults(voters, zone), after((out, new))[0]
+    if then < before:
+        return Change(Reason.ZONE, new.node, out.node)
+    if balance and then == before and is_uneven(out.replicas, new.replicas):
+        return Change(Reason.BALANCE, new.node, out.node)
+    return None
+
+
+def change_towards(voters: Sequence[View], wanted: Sequence[View], leader: NodeId) -> Change | None:
+    """The next step to these very nodes. The leader goes last, for its successor knows nothing of the wish."""
+    new = [one for one in wanted if one not in voters]
+    out = sorted((one for one in voters if one not in wanted), key=lambda one: one.node == leader)
+    if not new or not out or not all(one.takes for one in wanted):
+        return None
+    return Change(Reason.MERGE, new[0].node, out[0].node)
+
+
+def choose_leader(me: View, others: Sequence[View], zone: Zone, load: int, *, balance: bool) -> View | None:
+    """Who of the other voters should lead a range with this load instead."""
+
+    def rank(one: View) -> int:
+        preferred = (
+            place for place, demands in enumerate(zone.lease_preferences) if meets(one.locality, demands)
+        )
+        return next(preferred, len(zone.lease_preferences))
+
+    able = sorted((one for one in others if one.takes), key=lambda one: (rank(one), one.leases, one.load))
+    if able and (not me.takes or rank(able[0]) < rank(me)):
+        return able[0]
+    for one in able if balance else ():
+        if rank(one) == rank(me):
+            if is_uneven(me.leases, one.leases) and not _sheds(one.load + load, me.load - load, load):
+                return one
+            if one.leases <= me.leases and _sheds(me.load, one.load, load):
+                return one
+    return None
+
+
+def _sheds(mine: int, theirs: int, load: int) -> bool:
+    """Whether a node is much busier than another, and moving this load takes a good part of the difference away."""
+    difference = mine - theirs
+    return difference > max(LOAD_MIN, mine * 3 // 5) and difference // 20 < load < difference * 2 // 3
+
+
+def _without(voters: Sequence[View], out: View) -> list[View]:
+    return [one for one in voters if one is not out]
+
+
+def _has_quorum(voters: Sequence[View]) -> bool:
+    return majority_value([one.live for one in voters]) > 0
+
+
+def views_of(nodes: Sequence[NodeId], views: Mapping[NodeId, View]) -> list[View]:
+    """Of a node that nobody has told of yet, nothing is assumed."""
+    return [views.get(node) or View(node) for node in nodes]

@@ -1,0 +1,70 @@
+"""Splits for the sake of placement: at the borders of zones, and where a busy range's load halves."""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_right
+from typing import Final
+
+from txndb.cluster.role import NodeRole
+from txndb.encoding.keys import TABLES
+from txndb.ids import RangeId
+from txndb.ranges.leaseholder import Leaseholder
+from txndb.ranges.replica import Replica
+
+SAMPLING_S = 10.0
+"""A range must stay busy for so long."""
+COLD_SHARE: Final = 10
+"""Below this part of the load that splits it, a range is cold."""
+COLD_LOAD_MAX: Final = 150
+
+
+def is_cold(node: NodeRole, load: int) -> bool:
+    """Whether two ranges with this load are far from being split again."""
+    splitting = node.policy.settings.range_split_load
+    return load <= (splitting // COLD_SHARE if splitting else COLD_LOAD_MAX)
+
+
+class Cutter:
+    """One node's."""
+
+    def __init__(self, node: NodeRole) -> None:
+        self._node = node
+        self.cutting: dict[RangeId, str] = {}
+        """With the reason."""
+
+    def on_time(self, leaders: list[Replica]) -> None:
+        """Called about once a second."""
+        node, now_us = self._node, self._node.body.time.monotonic_us()
+        borders, load_max = node.policy.borders(), node.policy.settings.range_split_load
+        for replica in leaders:
+            holder = replica.leaseholder
+            if holder is None:
+                continue
+            here, load = holder.state.descriptor, holder.meter.read(now_us)
+            if load and not is_cold(node, load):
+                holder.meter.warm_us = now_us
+            after = bisect_right(borders, here.start)
+            border = borders[after] if after < len(borders) and borders[after] < here.end else None
+            busy = 0 < load_max < load and bool(node.live_peers)  # alone, nobody could take a half
+            if (border or busy) and here.range_id not in self.cutting:
+                self.cutting[here.range_id] = "zone" if border else "load"
+                node.spawn(self._cut(holder, border), f"split r{here.range_id}")
+
+    async def _cut(self, holder: Leaseholder, border: bytes | None) -> None:
+        range_id = holder.state.range_id
+        try:
+            cut = border or await self._halving(holder)
+            if cut is not None and holder.serving and not holder.is_at_long_work():
+                await self._node.growth.split(cut, loose=True)
+                holder.meter.load //= 2
+                self._node.body.event(f"range {range_id} is split ({self.cutting[range_id]})")
+        finally:
+            del self.cutting[range_id]
+
+    async def _halving(self, holder: Leaseholder) -> bytes | None:
+        holder.meter.begin_sampling()
+        await asyncio.sleep(SAMPLING_S)
+        cut = holder.meter.cut()
+        still = 0 < self._node.policy.settings.range_split_load < holder.meter.load
+        return cut if still and cut is not None and cut > TABLES else None

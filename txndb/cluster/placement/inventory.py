@@ -1,0 +1,81 @@
+"""What each node holds and is about to do. Asking for it wakes no range, and works where one has no leader."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from txndb.cluster.role import NodeRole
+from txndb.encoding.keys import KEY_MAX, KEY_MIN
+from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.replica import Replica
+from txndb.txn.recovery import gather
+from txndb.txn.routing import RangeCache
+
+SUBJECT: Final = "inventory"
+
+
+class Held(msgspec.Struct, array_like=True):
+    """One replica, by its own word."""
+
+    range_id: RangeId
+    replica: ReplicaId
+    term: int
+    asleep: bool
+    descriptor: RangeDescriptor | None = None
+    applied: int = 0
+    closed_ts: Timestamp = Timestamp(0)
+    leads: bool = False
+    size_bytes: int = 0
+    load: int = 0
+
+
+class Work(msgspec.Struct, frozen=True, array_like=True):
+    """Something that is done to a range in the background."""
+
+    queue: str
+    range_id: RangeId
+    running: bool
+    detail: str = ""
+
+
+class Inventory(msgspec.Struct, frozen=True, array_like=True):
+    """One node's."""
+
+    node: NodeId
+    held: list[Held]
+    work: list[Work]
+
+
+def held_of(replica: Replica) -> Held:
+    """As it is now."""
+    held = Held(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
+    if (state := replica.state) is not None:
+        held.descriptor, held.applied, held.closed_ts = state.descriptor, state.applied_index, state.closed_ts
+        held.size_bytes = state.size_bytes
+    if replica.leaseholder is not None:
+        held.leads, held.load = True, replica.leaseholder.meter.load
+    return held
+
+
+async def take_stock(node: NodeRole) -> list[Inventory]:
+    """Of the members that answer."""
+    asked = [node.node, *(peer for peer in node.live_peers if peer not in node.store.absent)]
+    answers = await gather([node.questions.ask(one, SUBJECT, True, Inventory) for one in sorted(asked)])
+    return [answer for answer in answers if answer is not None]
+
+
+def ranges_of(stock: list[Inventory], known: list[RangeDescriptor]) -> list[RangeDescriptor]:
+    """The newest descriptors among those held and those `known`, in key order."""
+    cache = RangeCache()
+    held = [one.descriptor for part in stock for one in part.held if one.descriptor is not None]
+    for descriptor in sorted([*held, *known], key=lambda one: -one.generation):
+        cache.insert(descriptor)
+    return cache.descriptors()
+
+
+def cover_all(ranges: list[RangeDescriptor]) -> bool:
+    """Whether none is missing."""
+    return [KEY_MIN, *(one.end for one in ranges)] == [*(one.start for one in ranges), KEY_MAX]

@@ -1,0 +1,105 @@
+"""A node's copy of the cluster's policy.
+
+The truth is a row, changed by transactions. Whoever holds a replica of it finds it in its own engine, and members pass
+the newest they know to those that report an older one. So nobody reads it through a range, which may sleep, or be the
+one that needs repair. The copy is stored: a member that was refused stays refused over a restart (G12).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.cluster.members.membership import change_row
+from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.role import NodeRole
+from txndb.encoding.keys import CLUSTER, store_key
+from txndb.errors import sql_error
+from txndb.ids import NodeId
+from txndb.ranges.leaseholder import NEWEST
+from txndb.storage import mvcc
+from txndb.storage.engine import Engine, WriteBatch
+
+ROW_KEY: Final = CLUSTER + b"policy"
+COPY_KEY: Final = store_key(b"policy")
+
+encode_policy: Final = msgspec.msgpack.Encoder().encode
+decode_policy: Final = msgspec.msgpack.Decoder(Policy).decode
+
+
+def stored_policy(engine: Engine) -> Policy | None:
+    """The copy of a store."""
+    value = engine.get(COPY_KEY)
+    return None if value is None else decode_policy(value)
+
+
+def newer_of(one: Policy, other: Policy) -> Policy:
+    """With all that either refuses: a store that was recovered alone has refused members by itself (G13)."""
+    older, newer = (other, one) if one.version >= other.version else (one, other)
+    lost = {node: stage for node, stage in older.stages.items() if stage >= Stage.REFUSED > newer.stage(node)}
+    return replace(newer, stages=newer.stages | lost) if lost else newer
+
+
+class PolicyKeeper:
+    """`on_change` is called when `policy` is another one."""
+
+    def __init__(self, node: NodeRole, on_change: Callable[[], None]) -> None:
+        self._node = node
+        self._on_change = on_change
+        self.policy = stored_policy(node.engine) or node.options.policy
+        self.synced_version = self.policy.version
+        self._row: bytes | None = None
+
+    def refused(self) -> list[NodeId]:
+        """The nodes that nothing is taken from."""
+        return [node for node, stage in self.policy.stages.items() if stage >= Stage.REFUSED]
+
+    def on_time(self) -> None:
+        """Whoever changed the row may have died before it told anybody."""
+        row, _ = mvcc.get(self._node.engine, ROW_KEY, NEWEST)
+        if row is not None and row != self._row:
+            self._row = row
+            self.learn(decode_policy(row))
+
+    def learn(self, told: Policy) -> None:
+        """Take over what is newer."""
+        policy = newer_of(self.policy, told)
+        if policy is not self.policy:
+            self.policy = policy
+            batch = WriteBatch()
+            batch.put(COPY_KEY, encode_policy(policy))
+            self._node.store.write(batch)
+            self._node.spawn(self._sync(policy.version), "policy")
+            self._on_change()
+
+    async def _sync(self, version: int) -> None:
+        await self._node.store.sync()
+        self.synced_version = max(self.synced_version, version)
+
+    async def change(self, change: Callable[[Policy], Policy]) -> None:
+        """Change the row, in a transaction of its own; `change` may raise, and may be called several times."""
+        must_be_upgraded(self._node)
+        changed = self.policy
+
+        def next_row(row: bytes | None) -> bytes | None:
+            nonlocal changed
+            before = self.policy if row is None else newer_of(decode_policy(row), self.policy)
+            changed = change(before)
+            if changed == before:
+                return None
+            changed = replace(changed, version=before.version + 1)
+            return encode_policy(changed)
+
+        await change_row(self._node, ROW_KEY, next_row)
+        self.learn(changed)
+
+
+def must_be_upgraded(node: NodeRole) -> None:
+    """Members of earlier releases know nothing of all this."""
+    if node.version_in_use < 3:
+        raise sql_error(
+            "55000", "this needs cluster version 3", hint="Finish the upgrade of all nodes first."
+        )

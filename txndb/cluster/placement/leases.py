@@ -1,0 +1,56 @@
+"""Hands leases over: away from a node that drains or leaves, to where a zone prefers them, and for balance."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from txndb.cluster.placement.choice import View, choose_leader, views_of
+from txndb.cluster.role import NodeRole
+from txndb.errors import UnavailableError
+from txndb.ids import NodeId
+from txndb.ranges import api
+from txndb.ranges.replica import Replica
+
+SETTLED_US: Final = 10_000_000
+"""For balance a lease moves only when it has stayed for so long."""
+TRANSFERS_MAX: Final = 50
+SHARE: Final = 20
+"""For balance, one lease in so many moves in a turn: other nodes hand theirs to the same ones meanwhile."""
+
+
+def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, View]) -> None:
+    """One turn. The coldest go first: fewest notice that."""
+    me, policy, now_us = views[node.node], node.policy, node.body.time.monotonic_us()
+    held = [(replica.leaseholder, replica) for replica in leaders if replica.leaseholder is not None]
+    moved = 0
+    content: set[object] = set()
+    for holder, replica in sorted(held, key=lambda each: (each[0].meter.load, -each[1].range_id)):
+        here, load = holder.state.descriptor, holder.meter.load
+        settled = now_us - holder.meter.since_us > SETTLED_US
+        balance = policy.settings.rebalance and settled and moved <= len(held) // SHARE
+        kind = (here.replicas, zone := policy.zone_at(here.start), load, balance)
+        if kind in content or here.is_changing or not holder.may_change():
+            continue
+        others = [one for one in here.nodes() if one != me.node]
+        heir = choose_leader(me, views_of(others, views), zone, load, balance=balance)
+        if heir is None:
+            content.add(kind)
+        elif (not me.takes or not holder.is_at_long_work()) and _hand_over(node, replica, heir.node):
+            me.leases, heir.leases = me.leases - 1, heir.leases + 1
+            me.load, heir.load = me.load - load, heir.load + load
+            moved += 1
+            if moved >= TRANSFERS_MAX:
+                return
+
+
+def _hand_over(node: NodeRole, replica: Replica, heir: NodeId) -> bool:
+    """Only to one that has caught up: nothing is written until it has."""
+    assert replica.state is not None
+    here = replica.state.descriptor
+    target = here.replica_on(heir)
+    if target is not None and replica.raft.has_caught_up(target):
+        with suppress(UnavailableError):
+            node.store.handle(here.range_id, api.TransferLease(here.start, heir), None)
+            return True
+    return False

@@ -1,0 +1,127 @@
+"""The parts of placement on one node, and when each has its turn. None has one before cluster version 3."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from txndb.cluster.placement.cutter import Cutter
+from txndb.cluster.placement.departures import Departures
+from txndb.cluster.placement.inventory import SUBJECT, Inventory, Work, held_of
+from txndb.cluster.placement.keeper import PolicyKeeper
+from txndb.cluster.placement.leases import spread_leases
+from txndb.cluster.placement.merger import Merger
+from txndb.cluster.placement.mover import Mover, describe
+from txndb.cluster.placement.roster import Roster
+from txndb.cluster.replicas.consistency import Consistency
+from txndb.cluster.replicas.receiving import SnapshotReceiver
+from txndb.cluster.replicas.sending import SnapshotSender
+from txndb.cluster.replicas.strays import Strays
+from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.messages import PolicyNews, Report
+from txndb.ids import NodeId
+from txndb.ranges.descriptor import node_of
+from txndb.ranges.replica import Replica
+
+
+class Placement:
+    """`on_policy` is called when the policy is another one."""
+
+    def __init__(self, node: NodeRole, on_policy: Callable[[], None]) -> None:
+        self._node = node
+        self._on_policy = on_policy
+        self.keeper = PolicyKeeper(node, self._spread_policy)
+        self.roster = Roster(node, self.keeper)
+        self.mover = Mover(node, self.roster)
+        self.cutter = Cutter(node)
+        self.merger = Merger(node, self.mover)
+        self.departures = Departures(node, self.keeper, self.roster)
+        self.strays = Strays(node)
+        self.sender = SnapshotSender(node)
+        self.receiver = SnapshotReceiver(node, self.strays)
+        self.consistency = Consistency(node)
+        self._news = True
+        node.questions.answer(SUBJECT, bool, self._inventory)
+
+    def _is_on(self) -> bool:
+        node = self._node
+        return node.version_in_use >= 3 and any(member.node == node.node for member in node.all_members())
+
+    def on_news(self) -> None:
+        """Something has changed that should not wait for the next second."""
+        self._news = True
+
+    def on_report(self, sender: NodeId, report: Report) -> None:
+        """A member has reported."""
+        self._news |= self.roster.on_report(sender, report)
+
+    def _spread_policy(self) -> None:
+        self._on_policy()
+        self._news = True
+        for peer in self._node.live_peers:
+            self._node.send(peer, PolicyNews(self.keeper.policy))
+
+    def on_tick(self) -> None:
+        """Called many times a second."""
+        if (self.mover.go_on() or self._news) and self._is_on():
+            self._news = False
+            self.roster.report()
+            self.mover.survey(list(self._node.store.leaders()))
+
+    def on_time(self, leaders: list[Replica]) -> None:
+        """Called about once a second."""
+        self.receiver.on_time()
+        if not self._is_on():
+            return
+        self._news = True
+        self.keeper.on_time()
+        for silent in self.roster.on_time():
+            self.sender.on_peer_down(silent)
+        self.strays.on_time()
+        self.cutter.on_time(leaders)
+        self.merger.on_time(leaders)
+        self.consistency.on_time(leaders)
+        if self._node.live_peers and self._node.node in self.roster.reports:
+            busy = self.merger.merging | self.mover.changing.keys()
+            views = self.roster.views()
+            stays = views[self._node.node].takes
+            spread_leases(
+                self._node, [one for one in leaders if not stays or one.range_id not in busy], views
+            )
+        if leaders and leaders[0].range_id == 1:
+            self.departures.on_time()
+
+    async def _inventory(self, _: bool) -> Inventory:
+        held = [held_of(slot.replica) for slot in self._node.store.slots.values()]
+        return Inventory(self._node.node, held, list(self._work()))
+
+    def _work(self) -> Iterator[Work]:
+        for range_id, replica in self.mover.changing.items():
+            learning = [f"node {node_of(learner)} catches up" for learner in replica.raft.config.learners]
+            yield Work("replicate", range_id, True, ", ".join(learning) or "the voters change")
+        for replica, change in self.mover.queue:
+            yield Work(
+                "replicate", replica.range_id, False, f"{describe(change)} ({change.reason.name.lower()})"
+            )
+        for key in filter(None, (self.sender.under_way, *self.sender.waiting)):
+            yield Work("snapshot", key[0], key == self.sender.under_way, f"to node {node_of(key[1])}")
+        if (arrival := self.receiver.arrival) is not None:
+            arrived = f"{arrival.incoming.size_bytes} bytes from node {node_of(arrival.head.message.sender)}"
+            yield Work("snapshot", arrival.head.range_id, arrival.stream is not None, arrived)
+        yield from (Work("split", range_id, True, reason) for range_id, reason in self.cutter.cutting.items())
+        yield from (Work("merge", range_id, True) for range_id in sorted(self.merger.merging))
+        yield from (Work("consistency", range_id, True) for range_id in sorted(self.consistency.checking))
+
+    def metrics(self) -> dict[str, float]:
+        """Figures for /metrics."""
+        return {
+            "txndb_members_dead": sum(
+                self.roster.is_dead(member.node) for member in self._node.all_members()
+            ),
+            "txndb_replica_changes_total": self.mover.changed_count,
+            "txndb_range_merges_total": self.merger.merged_count,
+            "txndb_snapshot_sent_bytes_total": self.sender.sent_bytes,
+            "txndb_snapshots_resumed_total": self.sender.resumed_count,
+            "txndb_consistency_checks_total": self.consistency.checked_count,
+            "txndb_consistency_differences_total": self.consistency.differing_count,
+            "txndb_replicas_quarantined_total": self.consistency.quarantined_count,
+        }

@@ -1,0 +1,157 @@
+"""Replicas compare their states in the background, and one that differs is rebuilt from the others.
+
+A leader puts a checksum command into its range's log. Each replica sums up its state as of that entry, a little at a
+time, and the leader collects the sums. Where a quorum agrees, a replica with another sum is made hollow: it serves
+nobody until a snapshot has filled it. Where none agrees, nothing is touched and the operator is told.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from txndb.cluster.replicas.role import HoldingNode
+from txndb.errors import UnavailableError
+from txndb.ids import RangeId, ReplicaId
+from txndb.raft import quorum
+from txndb.raft.types import Config
+from txndb.ranges.command import ChecksumCommand
+from txndb.ranges.descriptor import node_of
+from txndb.ranges.replica import Replica
+from txndb.ranges.state import Effect
+
+STEP_BYTES: Final = 256 * 1024
+STEP_PAUSE_S: Final = 0.01
+COLLECT_S: Final = 5.0
+"""Others get so long, and twice the leader's own time, to have their sums."""
+ASK_EVERY_S: Final = 0.2
+SUBJECT: Final = "checksum"
+
+
+class Comparison(msgspec.Struct, frozen=True, array_like=True):
+    """Asks a replica for its sum at an index, or tells it the one that a quorum has."""
+
+    range_id: RangeId
+    replica: ReplicaId
+    index: int
+    agreed: bytes = b""
+
+
+def summing(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+    """The SHA-256 of ever more of the pairs; the last one is that of all."""
+    digest, size = hashlib.sha256(), 0
+    for key, value in pairs:
+        digest.update(len(key).to_bytes(4, "big") + key + len(value).to_bytes(4, "big") + value)
+        size += len(key) + len(value)
+        if size >= STEP_BYTES:
+            size = 0
+            yield digest.digest()
+    yield digest.digest()
+
+
+class Consistency:
+    """One node's part."""
+
+    def __init__(self, node: HoldingNode) -> None:
+        self._node = node
+        self._sums: dict[RangeId, tuple[int, asyncio.Task[bytes]]] = {}
+        """The last of each range, with its index."""
+        self._began_us = node.body.time.monotonic_us()
+        self._last = RangeId(0)
+        self.checking: set[RangeId] = set()
+        self.checked_count = self.differing_count = self.quarantined_count = 0
+        node.questions.answer(SUBJECT, Comparison, self._answer)
+
+    def on_time(self, leaders: list[Replica]) -> None:
+        """Begin the next check when its turn has come: they are spread over the interval."""
+        node = self._node
+        every_us, now_us = node.policy.settings.consistency_check_interval, node.body.time.monotonic_us()
+        if not every_us or self.checking or (now_us - self._began_us) * len(leaders) < every_us:
+            return
+        # Not from the first range on: a node that is restarted often would never come to the last.
+        last = self._last or leaders[node.body.rand.randrange(len(leaders))].range_id
+        replica = next((one for one in leaders if one.range_id > last), leaders[0])
+        self._began_us, self._last = now_us, replica.range_id
+        holder = replica.leaseholder
+        if holder is not None and holder.may_change() and len(replica.raft.config.voters) > 1:
+            with suppress(UnavailableError):
+                node.store.propose(replica, ChecksumCommand(holder.term, holder.state.descriptor.generation))
+
+    def on_command(self, replica: Replica, effect: Effect) -> None:
+        """A checksum command has applied."""
+        if replica.range_id in self._sums:
+            self._sums[replica.range_id][1].cancel()
+        task = self._node.spawn(_sum(effect.pairs or ()), f"checksum r{replica.range_id}")
+        self._sums[replica.range_id] = (effect.index, task)
+        if replica.leaseholder is not None:
+            self.checking.add(replica.range_id)
+            self._node.spawn(
+                self._compare(replica.range_id, effect.index, replica.raft.config, task), "consistency"
+            )
+
+    async def _compare(self, range_id: RangeId, index: int, config: Config, own: asyncio.Task[bytes]) -> None:
+        loop, sums = asyncio.get_running_loop(), dict[ReplicaId, bytes]()
+        began_s = loop.time()
+        try:
+            await asyncio.wait([own])
+            until_s = loop.time() + COLLECT_S + 2 * (loop.time() - began_s)
+            while loop.time() < until_s and len(sums) < len(config.electorate):
+                await asyncio.sleep(ASK_EVERY_S)
+                for one in config.electorate:
+                    if one not in sums and (found := await self._ask(Comparison(range_id, one, index))):
+                        sums[one] = found
+            self.checked_count += len(sums) > 1
+            if len(set(sums.values())) > 1:
+                await self._judge(range_id, index, config, sums)
+        finally:
+            self.checking.discard(range_id)
+
+    async def _judge(
+        self, range_id: RangeId, index: int, config: Config, sums: dict[ReplicaId, bytes]
+    ) -> None:
+        def is_agreed(found: bytes) -> bool:
+            return quorum.holds(config, lambda voter: sums.get(voter) == found)
+
+        self.differing_count += 1
+        agreed = next(filter(is_agreed, sums.values()), b"")
+        said = ", ".join(f"node {node_of(one)} has {found.hex()[:12]}" for one, found in sums.items())
+        verdict = "" if agreed else "; no quorum agrees, so none is rebuilt"
+        self._node.body.event(f"the replicas of range {range_id} differ at index {index}: {said}{verdict}")
+        for one, found in sums.items():
+            if agreed and found != agreed:
+                await self._ask(Comparison(range_id, one, index, agreed))
+
+    async def _ask(self, question: Comparison) -> bytes | None:
+        return await self._node.questions.ask(node_of(question.replica), SUBJECT, question, bytes)
+
+    async def _answer(self, asked: Comparison) -> bytes:
+        """Empty while there is none."""
+        slot, (index, task) = (
+            self._node.store.slots.get(asked.range_id),
+            self._sums.get(asked.range_id, (0, None)),
+        )
+        if slot is None or slot.replica.replica_id != asked.replica or index != asked.index:
+            return b""
+        if task is None or not task.done() or task.cancelled() or slot.replica.state is None:
+            return b""
+        if asked.agreed not in (b"", task.result()) and self._node.store.hollow(slot):
+            del self._sums[asked.range_id]
+            self.quarantined_count += 1
+            self._node.body.event(
+                f"range {asked.range_id}: this replica differs; it is quarantined and rebuilt"
+            )
+            await self._node.store.sync()
+        return task.result()
+
+
+async def _sum(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
+    whole = b""
+    for so_far in summing(pairs):
+        whole = so_far
+        await asyncio.sleep(STEP_PAUSE_S)
+    return whole

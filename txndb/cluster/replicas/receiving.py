@@ -1,0 +1,172 @@
+"""The snapshot that a node receives, one at a time (rules P4, P5, G8, G9).
+
+A small one is gathered in memory and replaces the replica's state in one batch. For a larger one the replica is made
+hollow, and the pieces are written in place as they come, behind a note that a restart deletes them by. The applied
+index comes last. What has arrived of a broken stream is kept for a while, for its sender to go on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Final
+
+from txndb.cluster.replicas.role import HoldingNode
+from txndb.cluster.replicas.snapshots import POSITION, IncomingSnapshot, SnapshotHeader, read_header
+from txndb.cluster.replicas.store import Slot
+from txndb.cluster.replicas.strays import Strays
+from txndb.cluster.wire.envelopes import Chain
+from txndb.storage.engine import WriteBatch
+
+GATHERED_BYTES_MAX = 1024 * 1024
+SYNC_CHUNKS: Final = 16
+"""The engine is synced after so many, in its worker: else it has much to sync at once, with the loop waiting."""
+PATIENCE_US: Final = 6_000_000
+"""A snapshot of which nothing came for so long gives way to any other."""
+KEPT_US: Final = 60_000_000
+REFUSED: Final = b"refused"
+
+
+class Arrival:
+    """A snapshot on its way to a replica."""
+
+    def __init__(self, slot: Slot, head: SnapshotHeader, incoming: IncomingSnapshot) -> None:
+        self.slot = slot
+        self.head = head
+        self.incoming = incoming
+        self.stream: Chain | None = None
+        """The one that may bring the next chunk."""
+        self.heard_us = 0
+
+
+class SnapshotReceiver:
+    """One node's."""
+
+    def __init__(self, node: HoldingNode, strays: Strays) -> None:
+        self._node = node
+        self._strays = strays
+        self.arrival: Arrival | None = None
+        node.questions.answer(POSITION, SnapshotHeader, self._position)
+
+    async def receive(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
+        """Take a stream. Raises `DamagedError` for anything but what was sent, `ProtocolError` for what is none."""
+        stream, store = Chain(), self._node.store
+        head, incoming = read_header(stream.open(header))
+        arrival = self._resume(head) if head.first_chunk else await self._begin(head, incoming)
+        if arrival is None:
+            return REFUSED
+        arrival.stream, arrival.heard_us = stream, self._now_us()
+        try:
+            async for chunk in chunks:
+                if arrival.stream is not stream or not await self._take(arrival, stream.open(chunk)):
+                    return REFUSED
+            if arrival.stream is not stream:
+                return REFUSED
+            arrival.incoming.must_be_whole()
+        finally:
+            if arrival.stream is stream:
+                arrival.stream = None
+        taken = store.on_snapshot(head.range_id, arrival.incoming, head.message)
+        await store.installed(head.range_id)  # its sender keeps the log behind it until then
+        if self.arrival is arrival:
+            self._give_up()
+        return b"ok" if taken else REFUSED
+
+    def on_time(self) -> None:
+        """Called about once a second."""
+        if self.arrival is not None and self._now_us() - self.arrival.heard_us > KEPT_US:
+            self._give_up()
+
+    def _now_us(self) -> int:
+        return self._node.body.time.monotonic_us()
+
+    async def _position(self, head: SnapshotHeader) -> int:
+        arrival = self.arrival
+        if arrival is None or arrival.head.view != head.view or arrival.slot.is_replaced:
+            return 0
+        arrival.stream = None  # whatever it still brings
+        return arrival.incoming.chunk_count
+
+    def _resume(self, head: SnapshotHeader) -> Arrival | None:
+        arrival = self.arrival
+        if arrival is None or arrival.head.view != head.view or arrival.slot.is_replaced:
+            return None
+        return arrival if arrival.incoming.chunk_count == head.first_chunk else None
+
+    async def _begin(self, head: SnapshotHeader, incoming: IncomingSnapshot) -> Arrival | None:
+        store = self._node.store
+        slot = store.slot_of(head.range_id, head.message.to)
+        if slot is None or self._is_busy(head) or not self._give_up():
+            return None
+        if not slot.replica.raft.needs(head.message):
+            store.on_snapshot(head.range_id, incoming, head.message)  # Raft tells its leader what it has
+            return None
+        arrival = self.arrival = Arrival(slot, head, incoming)
+        await self._clear_the_way(arrival)
+        return arrival if self.arrival is arrival and store.may_hold(slot, incoming.descriptor) else None
+
+    def _is_busy(self, head: SnapshotHeader) -> bool:
+        """Whether another range's snapshot is coming, or worth waiting for."""
+        other = self.arrival
+        if (
+            other is None
+            or other.head.range_id == head.range_id
+            or self._now_us() - other.heard_us > PATIENCE_US
+        ):
+            return False
+        return other.stream is not None or other.incoming.in_place
+
+    async def _clear_the_way(self, arrival: Arrival) -> None:
+        """A range that was merged into this one goes with the state that it was kept for (G14). Of any other replica
+        in the way, it is asked whether it still is one."""
+        store, slot, coming = self._node.store, arrival.slot, arrival.incoming.descriptor
+        for other in list(store.slots.values()):
+            state = other.replica.state
+            if other is slot or state is None or not coming.overlaps(state.descriptor):
+                continue
+            keeper = self._strays.kept_for(state)
+            if not coming.has_swallowed(state.descriptor) or keeper not in (None, slot):
+                self._strays.suspect(state.range_id)
+            elif keeper is None or (slot.replica.raft.needs(arrival.head.message) and store.hollow(slot)):
+                if ending := store.destroy(other):
+                    await asyncio.shield(ending)
+
+    async def _take(self, arrival: Arrival, chunk: bytes) -> bool:
+        """False: the snapshot is given up."""
+        store, slot, incoming = self._node.store, arrival.slot, arrival.incoming
+        incoming.take(chunk)
+        arrival.heard_us = self._now_us()
+        if not incoming.in_place and self._is_gathered(arrival):
+            return True
+        wanted = not slot.gone and store.takes_entries and slot.replica.raft.needs(arrival.head.message)
+        if wanted and not incoming.in_place:
+            wanted = store.may_hold(slot, incoming.descriptor) and store.hollow(slot, incoming.descriptor)
+        if not wanted:
+            self._give_up()
+            return False
+        batch = WriteBatch()
+        for key, value in incoming.pairs:
+            batch.put(key, value)
+        incoming.pairs, incoming.in_place = [], True
+        store.write(batch)
+        if not incoming.chunk_count % SYNC_CHUNKS:
+            await store.sync()
+        return True
+
+    def _is_gathered(self, arrival: Arrival) -> bool:
+        """Earlier releases could not open a store with pieces in it. A frozen range is small, and its left neighbour
+        may need its state at any moment."""
+        state, incoming = arrival.slot.replica.state, arrival.incoming
+        frozen = state is not None and state.freeze is not None and state.descriptor == incoming.descriptor
+        return incoming.size_bytes <= GATHERED_BYTES_MAX or frozen or self._node.version_in_use < 3
+
+    def _give_up(self) -> bool:
+        """Forget the snapshot, and delete its pieces if they have not become a state. False while that is open."""
+        arrival = self.arrival
+        if arrival is not None:
+            if arrival.slot.is_replaced:
+                return False
+            self.arrival = arrival.stream = None
+            if arrival.slot.partial is not None:
+                self._node.store.hollow(arrival.slot)
+        return True

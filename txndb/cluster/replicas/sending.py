@@ -1,0 +1,138 @@
+"""The snapshots that a node sends: one at a time, at a bounded rate, going on where a stream broke (G8).
+
+Invariants:
+1. Raft is told the end of each sending that was taken on, however it ended, for it waits for that.
+2. The log behind a snapshot stays within what the leader keeps: past half of that, the snapshot goes at full speed and
+   writes are slowed down, ever more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Final
+
+from txndb.cluster.replicas.role import HoldingNode
+from txndb.cluster.replicas.snapshots import POSITION, OutgoingSnapshot
+from txndb.errors import LimitError, ProtocolError, UnavailableError
+from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.ranges.descriptor import node_of
+from txndb.ranges.replica import Replica
+
+STALL_S: Final = 30.0
+"""A stream of which nobody takes the next chunk for so long is given up; while it moves it takes what it takes."""
+RESUME_S: Final = 5.0
+"""So long the receiver of a broken stream is asked how far it got."""
+ASK_EVERY_S: Final = 0.25
+RESUMED_CHUNKS_MIN = 8
+"""A shorter stream begins anew."""
+ROOM_S: Final = 10
+"""Writes that are slowed down would fill the rest of the kept log in this time."""
+
+
+class SnapshotSender:
+    """One node's."""
+
+    def __init__(self, node: HoldingNode) -> None:
+        self._node = node
+        self.under_way: tuple[RangeId, ReplicaId] | None = None
+        self.waiting: dict[tuple[RangeId, ReplicaId], Replica] = {}
+        self.sent_bytes = self.resumed_count = 0
+        self._bound: asyncio.Timeout | None = None
+        """Of the stream that runs."""
+        self._running = False
+
+    def start(self, replica: Replica, to: ReplicaId) -> None:
+        """A follower needs a snapshot."""
+        self.waiting[replica.range_id, to] = replica
+        if not self._running:
+            self._running = True
+            self._node.spawn(self._send_all(), "snapshots")
+
+    def on_peer_down(self, peer: NodeId) -> None:
+        """A node is out of reach: the answers of what is sent there will not come any more."""
+        for key in [key for key in self.waiting if node_of(key[1]) == peer]:
+            self._report(self.waiting.pop(key), key[1], 0)
+        if self.under_way is not None and node_of(self.under_way[1]) == peer:
+            bound, self._bound = self._bound, None
+            if bound is not None and not bound.expired():
+                bound.reschedule(0)
+
+    async def _send_all(self) -> None:
+        try:
+            while self.waiting:
+                key = self.under_way = next(iter(self.waiting))
+                replica, index = self.waiting.pop(key), 0
+                try:
+                    if _is_due(replica, key[1]):
+                        index = await self._send(replica, key[1])
+                finally:
+                    replica.pace_bytes_per_s = 0
+                    self._report(replica, key[1], index)
+        finally:
+            self.under_way, self._running = None, False
+
+    def _report(self, replica: Replica, to: ReplicaId, index: int) -> None:
+        replica.raft.report_snapshot(to, bool(index), index)
+        self._node.store.mark(replica)
+
+    async def _send(self, replica: Replica, to: ReplicaId) -> int:
+        """The index of what the receiver took; 0: nothing."""
+        body, outgoing = self._node.body, OutgoingSnapshot(self._node.engine, replica, to)
+        proposed, position = replica.proposed_bytes, 0
+        while True:
+            try:
+                async with asyncio.timeout(STALL_S) as self._bound:
+                    chunks = self._paced(replica, outgoing, proposed)
+                    answer = await body.transport.send_snapshot(node_of(to), outgoing.header, chunks)
+                return outgoing.index if answer == b"ok" else 0
+            except (UnavailableError, ProtocolError, LimitError, TimeoutError) as error:
+                body.event(
+                    f"snapshot of range {replica.range_id} to node {node_of(to)}: {str(error) or 'no answer'}"
+                )
+            finally:
+                self._bound = None
+            before, position = position, await self._position(replica, outgoing)
+            if position <= before or not outgoing.go_on_from(position):
+                return 0
+            self.resumed_count += 1
+
+    async def _position(self, replica: Replica, outgoing: OutgoingSnapshot) -> int:
+        """How many chunks the receiver has; 0 if it does not say, or that is of no use."""
+        loop, to = asyncio.get_running_loop(), outgoing.head.message.to
+        until_s = loop.time() + RESUME_S
+        while outgoing.read_count >= RESUMED_CHUNKS_MIN and loop.time() < until_s and _is_due(replica, to):
+            await asyncio.sleep(ASK_EVERY_S)
+            position = await self._node.questions.ask(node_of(to), POSITION, outgoing.head, int)
+            if position is not None:
+                return position
+        return 0
+
+    async def _paced(
+        self, replica: Replica, outgoing: OutgoingSnapshot, proposed: int
+    ) -> AsyncIterator[bytes]:
+        """`proposed`: the replica's count of bytes when the view was made."""
+        loop, kept = asyncio.get_running_loop(), self._node.options.raft.keep_bytes
+        message = outgoing.head.message
+        async for chunk in outgoing.chunks():
+            if replica.raft.term != message.term or not _is_due(replica, message.to):
+                raise UnavailableError("it is not needed any more")
+            began_s = loop.time()
+            if self._bound is not None and not self._bound.expired():
+                self._bound.reschedule(began_s + STALL_S)
+            yield chunk
+            self.sent_bytes += len(chunk)
+            room = kept * 3 // 4 - (replica.proposed_bytes - proposed)  # the log adds to each entry
+            if room < kept // 4:
+                replica.pace_bytes_per_s = max(1, room // ROOM_S)
+            else:
+                await asyncio.sleep(
+                    began_s + len(chunk) / self._node.policy.settings.snapshot_rate - loop.time()
+                )
+
+
+def _is_due(replica: Replica, to: ReplicaId) -> bool:
+    """A learner gets no state from before it was added: it could not replay a merge."""
+    if replica.state is None or not replica.raft.awaits_snapshot(to):
+        return False
+    return to in replica.state.descriptor.learners or to not in replica.raft.config.learners

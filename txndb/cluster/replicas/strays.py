@@ -1,0 +1,95 @@
+"""Replicas that their range has left behind: removed, or merged away, without having applied that (G5).
+
+Silence, a newer descriptor and a snapshot that finds its place taken only raise the question. It is put to the
+leaseholder of the replica's start key, and nothing but that one's answer ends the replica.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.cluster.replicas.role import HoldingNode
+from txndb.cluster.replicas.store import Slot
+from txndb.errors import TxndbError
+from txndb.ids import RangeId
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.state import RangeState
+
+LEADERLESS_US: Final = 3_000_000
+ASKING_US: Final = 3_000_000
+ASKING_MAX: Final = 8
+
+
+class Strays:
+    """One node's."""
+
+    def __init__(self, node: HoldingNode) -> None:
+        self._node = node
+        self._suspects: dict[RangeId, None] = {}
+        self._asking: set[RangeId] = set()
+
+    def on_time(self) -> None:
+        """Called about once a second."""
+        now_us = self._node.body.time.monotonic_us()
+        for range_id, slot in self._node.store.slots.items():
+            replica = slot.replica
+            frozen = replica.state is not None and replica.state.freeze is not None
+            if frozen or replica.raft.leaderless_us(now_us) > LEADERLESS_US:
+                self._suspects[range_id] = None
+        self._ask_next()
+
+    def on_descriptor(self, told: RangeDescriptor) -> None:
+        """Somebody has described a range."""
+        slot = self._node.store.slots.get(told.range_id)
+        if slot is not None and told.has_removed(slot.replica.replica_id):
+            self.suspect(told.range_id)
+
+    def suspect(self, range_id: RangeId) -> None:
+        """Ask about a replica soon."""
+        self._suspects[range_id] = None
+        self._ask_next()
+
+    def kept_for(self, state: RangeState) -> Slot | None:
+        """The left neighbour here that has yet to apply the merge of a frozen range, or its refusal."""
+        if state.freeze is None:
+            return None
+        left = self._node.store.slots.get(state.freeze.left.range_id)
+        if left is None or left.replica.state is None:
+            return None
+        return left if left.replica.state.descriptor == state.freeze.left else None
+
+    def _ask_next(self) -> None:
+        while self._suspects and len(self._asking) < ASKING_MAX and self._node.version_in_use >= 3:
+            range_id = next(iter(self._suspects))
+            del self._suspects[range_id]
+            slot = self._node.store.slots.get(range_id)
+            if slot is not None and range_id not in self._asking and (known := self._known(slot)):
+                self._asking.add(range_id)
+                self._node.spawn(self._ask(slot, known), f"stray r{range_id}")
+
+    def _known(self, slot: Slot) -> RangeDescriptor | None:
+        """A replica without state knows of its range what routing does."""
+        if slot.replica.state is not None:
+            return slot.replica.state.descriptor
+        return self._node.sender.cache.of_range(slot.replica.range_id)
+
+    async def _ask(self, slot: Slot, known: RangeDescriptor) -> None:
+        try:
+            if await self._is_out(slot, known):
+                state = slot.replica.state
+                if state is None or self.kept_for(state) is None:
+                    self._node.store.destroy(slot)
+        except TxndbError:
+            slot.replica.wake()  # asleep it would never ask again
+            self._node.store.carry_out(slot.replica)
+        finally:
+            self._asking.discard(known.range_id)
+        self._ask_next()
+
+    async def _is_out(self, slot: Slot, known: RangeDescriptor) -> bool:
+        sender = self._node.sender
+        answer: api.Description = await sender.describe(known.start, sender.deadline_us(ASKING_US))
+        if answer.descriptor.range_id == known.range_id:
+            return answer.descriptor.has_removed(slot.replica.replica_id)
+        return answer.descriptor.has_swallowed(known)

@@ -1,0 +1,72 @@
+"""Calls to a member by its id. Addresses change hands, so each says whom it is for."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
+
+from txndb.cluster.body import Body
+from txndb.cluster.wire.messages import Member
+from txndb.errors import ProtocolError, TxndbError, UnavailableError
+from txndb.ids import NodeId
+
+T = TypeVar("T")
+METHOD: Final = "question"
+TIMEOUT_US: Final = 2_000_000
+
+
+class _Addressed(msgspec.Struct, frozen=True, array_like=True):
+    cluster_id: bytes
+    to: NodeId
+    subject: str
+    question: bytes
+
+
+class AskingNode(Protocol):
+    """What this needs of its node."""
+
+    body: Body
+    node: NodeId
+    cluster_id: bytes
+
+    def all_members(self) -> list[Member]:
+        """Every member, this one included."""
+
+
+class Questions:
+    """Those that one node asks and answers."""
+
+    def __init__(self, node: AskingNode) -> None:
+        self._node = node
+        self._subjects: dict[str, tuple[Any, Callable[[Any], Awaitable[object]]]] = {}
+
+    def answer(self, subject: str, kind: type[T], by: Callable[[T], Awaitable[object]]) -> None:
+        """Have questions of a subject answered from now on."""
+        self._subjects[subject] = (kind, by)
+
+    async def ask(self, to: NodeId, subject: str, question: object, answer: type[T]) -> T | None:
+        """A member's answer, this one's too; None if it gives none."""
+        node, encode = self._node, msgspec.msgpack.encode
+        payload = encode(_Addressed(node.cluster_id, to, subject, encode(question)))
+        if to == node.node:
+            return msgspec.msgpack.decode(await self.on_call(payload), type=answer)
+        address = next((member.address for member in node.all_members() if member.node == to), "")
+        if not address:
+            return None
+        try:
+            said = await node.body.transport.call(address, METHOD, payload, TIMEOUT_US)
+            return msgspec.msgpack.decode(said, type=answer)
+        except (TxndbError, msgspec.DecodeError):
+            return None
+
+    async def on_call(self, payload: bytes) -> bytes:
+        """Somebody asks."""
+        asked = msgspec.msgpack.decode(payload, type=_Addressed)
+        if (asked.cluster_id, asked.to) != (self._node.cluster_id, self._node.node):
+            raise UnavailableError("another node is here now")
+        if asked.subject not in self._subjects:
+            raise ProtocolError(f"unknown subject {asked.subject!r}")
+        kind, by = self._subjects[asked.subject]
+        return msgspec.msgpack.encode(await by(msgspec.msgpack.decode(asked.question, type=kind)))

@@ -1,0 +1,152 @@
+"""Values, pages and versions out of a replica's state. Whether they may be shown is the caller's to know."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from txndb.clock import Clock
+from txndb.ids import Timestamp
+from txndb.limits import ANSWER_BYTES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX, SCAN_PAGE_US_MAX
+from txndb.ranges import api
+from txndb.ranges.pages import Shelf
+from txndb.ranges.state import RangeState
+from txndb.storage import history, mvcc
+from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
+
+DEAD_PAIRS_MIN: Final = 256
+"""A scan that looked at so many pairs notes where it found deleted rows only."""
+
+Matcher = Callable[[bytes], bool] | mvcc.Digester
+
+
+class Reader:
+    """Of one replica."""
+
+    def __init__(
+        self, state: RangeState, clock: Clock, compile_program: Callable[[bytes], Matcher], shelf: Shelf
+    ) -> None:
+        self.state = state
+        self.clock = clock
+        self._compile = compile_program
+        self._shelf = shelf
+
+    def gather(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
+        """Values as of `at` and the newest version among them; None as soon as they are too many bytes for an answer: a
+        thousand rows may be gigabytes."""
+        newest, size_bytes = 0, 0
+        values: list[bytes | None] = []
+        for key in keys:
+            value, version = mvcc.get(self.state.engine, key, at)
+            newest = max(newest, version)
+            values.append(value)
+            size_bytes += len(value) if value is not None else 0
+            if size_bytes > ANSWER_BYTES_MAX:
+                return None
+        return values, Timestamp(newest)
+
+    def gather_run(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
+        """The same for consecutive keys: one walk instead of a look for each."""
+        page = mvcc.scan(
+            self.state.engine,
+            keys[0],
+            keys[-1] + b"\0",
+            at,
+            limit=len(keys) + 1,
+            bytes_max=ANSWER_BYTES_MAX + 1 + len(keys) * len(keys[0]),
+            examined_max=sys.maxsize,
+        )
+        if page.resume_key is not None:
+            return None
+        rows = dict(page.rows)
+        return [rows.get(key) for key in keys], Timestamp(page.max_version_ts)
+
+    def page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
+        """A page of what is visible at a timestamp. Rows known to be deleted are passed at once."""
+        start, end, dead = request.start, request.end, self.state.dead
+        passed = dead.at(start, at) if dead.spans and not request.reverse else None
+        if passed is not None:
+            start = min(passed.end, end)
+            if start == end:
+                return api.Rows(b"", [], passed.newest, b"")
+        page = self._walk(request, start, at)
+        newest = Timestamp(page.max_version_ts)
+        if passed is not None:
+            newest = max(newest, passed.newest)
+        if not request.reverse and not request.program and (passed or page.examined >= DEAD_PAIRS_MIN):
+            live = page.rows[0][0] if page.rows else page.resume_key or end
+            if start < live and at >= self.state.max_applied_ts:  # nothing newer was passed by
+                dead.add(start, live, newest, page.examined - len(page.rows))
+        return api.Rows(b"", page.rows, newest, page.resume_key or b"")
+
+    def _walk(self, request: api.Scan | api.SnapshotScan, start: bytes, at: Timestamp) -> mvcc.ScanPage:
+        matches = self._compile(request.program) if request.program else None
+        monotonic_us = self.clock.source.monotonic_us
+        over_us = monotonic_us() + SCAN_PAGE_US_MAX
+        if isinstance(matches, mvcc.Digester):
+            return self._digest(matches, start, request.end, at, over_us)
+        predicate = None if matches is None else (lambda _, value: matches(value))
+        limit = min(request.limit or SCAN_PAGE_ROWS_MAX, SCAN_PAGE_ROWS_MAX)
+        return mvcc.scan(
+            self.state.engine,
+            start,
+            request.end,
+            at,
+            limit=limit,
+            bytes_max=SCAN_PAGE_BYTES_MAX,
+            reverse=request.reverse,
+            predicate=predicate,
+            is_over=lambda: monotonic_us() >= over_us,
+        )
+
+    def _digest(
+        self, digester: mvcc.Digester, start: bytes, end: bytes, at: Timestamp, over_us: int
+    ) -> mvcc.ScanPage:
+        """One pair in place of the rows: an empty key, and what the digester makes of them. Pages that were kept are
+        not walked again; what is walked is kept if it is the present."""
+        state, kept, monotonic_us = self.state, self.state.pages, self.clock.source.monotonic_us
+        take, answer = digester.start()
+        newest, examined = Timestamp(0), 0
+        quick = digester.rows_max == PAGE_ROWS_MAX
+        while True:
+            page = kept.at(start, end, at) if quick else None
+            if page is not None:
+                self._shelf.use(page)
+                rows, reached = page.rows, page.end
+                newest = max(newest, page.newest)
+            else:
+                found = mvcc.page(state.engine, start, kept.border(start, end), at, digester.rows_max)
+                rows, reached = found.rows, found.end
+                newest = max(newest, Timestamp(found.newest))
+                if (
+                    quick and reached < end and at >= state.max_applied_ts
+                ):  # pages of short spans would be many
+                    kept.keep(start, reached, Timestamp(found.newest), rows, self._shelf)
+            examined += PAGE_ROWS_MAX
+            start = reached
+            size = take(rows)
+            if start >= end:
+                return mvcc.ScanPage([(b"", answer())], newest, None, examined)
+            if size >= SCAN_PAGE_BYTES_MAX or examined >= SCAN_EXAMINED_MAX or monotonic_us() >= over_us:
+                return mvcc.ScanPage([(b"", answer())], newest, start, examined)
+
+    def history(self, request: api.SnapshotScan, period: history.Period, end: bytes) -> api.Response:
+        """A page of versions. None is given once a deletion among them may have been collected (S1)."""
+        if period.since < self.state.gc_threshold:
+            return api.TOO_OLD
+        unchanged = not period.whole and self.state.max_applied_ts <= period.since
+        found, resume, first_at = (
+            ([], b"", request.at)
+            if unchanged
+            else history.page(
+                self.state.engine, request.start, end, request.at, period, request.limit or history.PAIRS_MAX
+            )
+        )
+        if not resume and end != request.end:
+            resume = end
+        return api.Rows(
+            b"", [], Timestamp(first_at), resume, versions=msgspec.msgpack.encode(found) if found else b""
+        )

@@ -1,0 +1,39 @@
+"""Reads of the past at any replica, without lease or lock (G15).
+
+A replica that has applied the entry which closed t has every version up to t, but for those of transactions that are
+still prepared. A read that meets one of these goes to the leaseholder, and waits there.
+"""
+
+from __future__ import annotations
+
+from txndb.errors import TxndbError
+from txndb.ids import Timestamp
+from txndb.ranges import api
+from txndb.ranges.reading import Reader
+from txndb.ranges.state import RangeState
+
+
+def read_closed(reader: Reader, request: api.SnapshotGet | api.SnapshotScan) -> api.Response | None:
+    """The leaseholder's answer; None where only the leaseholder knows it."""
+    if isinstance(request, api.SnapshotGet):
+        start, end = min(request.keys), max(request.keys) + b"\0"
+    else:
+        start, end = request.start, request.end
+    state = reader.state
+    if not state.descriptor.contains_span(start, end):
+        return None
+    if not state.gc_threshold <= request.at <= settled_ts(state, start, end):
+        return None
+    if isinstance(request, api.SnapshotGet):
+        found = reader.gather(request.keys, request.at)
+        return None if found is None else api.Values(b"", found[0], Timestamp(0))
+    try:
+        return None if request.period is not None else reader.page(request, request.at)
+    except TxndbError as error:
+        return api.Refused(error.code, error.message, error.detail)
+
+
+def settled_ts(state: RangeState, start: bytes, end: bytes) -> Timestamp:
+    """The newest timestamp at which this replica knows all of [start, end)."""
+    undecided = (one.bound - 1 for one in state.prepares.values() if one.part_of(start, end) is not None)
+    return Timestamp(min([state.closed_ts, *undecided]))

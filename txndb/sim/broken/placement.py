@@ -1,0 +1,72 @@
+"""Changes of replicas, merges and reads at followers without one of their rules."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from txndb.cluster.placement import choice, mover
+from txndb.cluster.placement.merger import Merger
+from txndb.cluster.replicas.snapshots import OutgoingSnapshot
+from txndb.cluster.replicas.strays import Strays
+from txndb.ids import ReplicaId
+from txndb.raft import quorum
+from txndb.raft.core import Raft
+from txndb.raft.types import Config
+from txndb.ranges import stale
+from txndb.ranges.replica import Replica
+from txndb.sim.broken.variants import Variant
+from txndb.storage.engine import Engine
+
+_view = OutgoingSnapshot.__init__
+
+
+def _incoming_only(config: Config, values: Mapping[ReplicaId, int]) -> int:
+    """G1: the outgoing voters have no say."""
+    return quorum.majority_value([values[voter] for voter in config.voters])
+
+
+async def _silence_is_proof(self: Strays, slot: Any, known: Any) -> bool:
+    """G5: nobody is asked."""
+    return True
+
+
+class _Unpinned:
+    """An engine whose iterators show what is there when they come to it."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.get = engine.get
+        self._engine = engine
+
+    def iterate(self, start: bytes, end: bytes) -> Any:
+        yield from self._engine.iterate(start, end)
+
+
+def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to: ReplicaId) -> None:
+    """G8: the pieces are not of one index."""
+    unpinned: Any = _Unpinned(engine)
+    _view(self, unpinned, replica, to)
+
+
+def _remove_first(voters: Sequence[choice.View], *rest: Any, balance: bool) -> choice.Change | None:
+    """G10: a dead voter goes before another is there."""
+    for one in voters:
+        if one.dead:
+            return choice.Change(choice.Reason.REPAIR, choice.NOBODY, one.node)
+    return choice.choose_change(voters, *rest, balance=balance)
+
+
+async def _stay_frozen(self: Merger, replica: Any, holder: Any) -> None:
+    """G14: a frozen range does not ask what became of its merge."""
+
+
+VARIANTS: Final[dict[str, list[Variant]]] = {
+    "G1": [Variant(quorum, "reached", _incoming_only)],
+    "G2": [Variant(Raft, "is_settled", lambda self: True)],
+    "G4": [Variant(Raft, "may_promote", lambda self, learner: True)],
+    "G5": [Variant(Strays, "_is_out", _silence_is_proof)],
+    "G8": [Variant(OutgoingSnapshot, "__init__", _of_many_views)],
+    "G10": [Variant(mover, "choose_change", _remove_first)],
+    "G14": [Variant(Merger, "_thaw", _stay_frozen)],
+    "G15": [Variant(stale, "settled_ts", lambda state, start, end: state.closed_ts)],
+}

@@ -1,0 +1,109 @@
+"""A cluster that never keeps its shape: nodes join, drain and leave, replicas move, ranges are cut and merged again.
+
+Each act only asks a node for something, as an operator would; the cluster does the rest by itself, among all faults.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from random import Random
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.cluster.node import Node
+from txndb.cluster.policy import Zone
+from txndb.encoding.keys import KEY_MAX, META_END, TABLES, data_span, decode_data_key
+from txndb.errors import TxndbError
+from txndb.ranges import api
+from txndb.sim.machine.brain import NodeBrain
+from txndb.sim.machine.host import SimHost
+from txndb.sim.schedule import Schedule
+from txndb.sim.trace import Trace
+
+JOINS_MAX: Final = 2
+RANGES_MAX: Final = 8
+WISH_S: Final = 2.0
+
+
+class Churn:
+    """Acts until cancelled. `add_host` puts another machine into the world."""
+
+    def __init__(
+        self, hosts: list[SimHost], schedule: Schedule, trace: Trace, add_host: Callable[[], None]
+    ) -> None:
+        self._hosts = hosts
+        self._schedule = schedule
+        self._trace = trace
+        self._add_host = add_host
+
+    async def run(self) -> None:
+        """One act after another; none is waited for."""
+        while True:
+            act = await self._schedule.next()
+            rng = self._schedule.chance(act)
+            self._trace.counts[f"fault_{act.kind}"] += 1
+            ready = [host.brain for host in self._hosts if host.ready and isinstance(host.brain, NodeBrain)]
+            if act.kind == "join":
+                if self._trace.counts["fault_join"] <= JOINS_MAX:
+                    self._add_host()
+            elif ready:
+                brain = rng.choice([one for one in ready if one.leads()] or ready)
+                brain.begin(_attempt, ACTS[act.kind], brain.node, rng)
+
+
+async def _attempt(act: Callable[[Node, Random], Awaitable[None]], node: Node, rng: Random) -> None:
+    with suppress(TxndbError):  # as anything that is asked of a cluster among faults, it may fail
+        await act(node, rng)
+
+
+async def move(node: Node, rng: Random) -> None:
+    """A range goes to other nodes."""
+    leaders, members = list(node.store.leaders()), [member.node for member in node.all_members()]
+    if leaders:
+        replica, wishes = rng.choice(leaders), node.placement.mover.wishes
+        wishes[replica.range_id] = tuple(
+            rng.sample(members, min(len(members), len(replica.raft.config.voters)))
+        )
+        node.placement.on_news()
+        await asyncio.sleep(WISH_S)
+        wishes.pop(replica.range_id, None)
+
+
+async def merge(node: Node, rng: Random) -> None:
+    """A border that may go again: one that is there, or a new one."""
+    ranges = node.cache.descriptors()
+    fixed = [one.start for one in ranges if one.start and not one.loose]
+    if fixed and rng.random() < 0.5:
+        key = rng.choice(fixed)
+        await node.sender.send(key, api.SetBorder(key, True), node.sender.deadline_us())
+    elif len(ranges) < RANGES_MAX:
+        rows = list(node.engine.iterate(*data_span(TABLES if rng.random() < 0.8 else META_END, KEY_MAX)))
+        if rows:
+            await node.growth.split(decode_data_key(rng.choice(rows)[0])[0], loose=True)
+
+
+async def decommission(node: Node, rng: Random) -> None:
+    """A member is to leave, or to lead nothing, and may be called back."""
+    departures, member = node.placement.departures, rng.choice(node.all_members()).node
+    leaves = rng.random() < 0.7
+    await (departures.decommission if leaves else departures.drain)(member)
+    if not leaves or rng.random() < 0.3:
+        await asyncio.sleep(2 * rng.random())
+        await departures.recommission(member)
+
+
+async def zone(node: Node, rng: Random) -> None:
+    """Ranges get more replicas, or fewer."""
+    default = Zone(num_replicas=rng.choice((3, 3, 4, 5)))
+    await node.placement.keeper.change(lambda policy: replace(policy, default=default))
+
+
+ACTS: Final[dict[str, Callable[[Node, Random], Awaitable[None]]]] = {
+    "move": move,
+    "merge": merge,
+    "decommission": decommission,
+    "zone": zone,
+}

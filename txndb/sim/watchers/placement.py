@@ -1,0 +1,74 @@
+"""What must hold of who holds a range: at each step of a replica, and of a cluster that has come to rest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from txndb.cluster.node import Node
+from txndb.cluster.placement.inventory import cover_all
+from txndb.cluster.policy import Stage
+from txndb.limits import REPLICATION_FACTOR
+from txndb.raft.core import Raft
+from txndb.raft.types import KIND_CONFIG, Config, Entry, Role
+from txndb.ranges import api
+from txndb.ranges.replica import Replica
+
+
+def judge_change(raft: Raft, before: Config) -> Iterator[str]:
+    """A leader has proposed its present configuration (G4, G10)."""
+    voters = raft.config.voters
+    for peer in raft.status().peers if raft.config.outgoing else ():
+        if peer.replica in voters and peer.replica not in before.voters and not peer.match:
+            yield f"makes replica {peer.replica} a voter, which holds nothing"
+    if len(voters) < min(len(before.voters), REPLICATION_FACTOR):
+        yield f"leaves it with {len(voters)} voters"
+
+
+def judge_commit(raft: Raft, entries: Sequence[Entry]) -> Iterator[str]:
+    """A leader applies its own joint configuration: most of the outgoing voters have it too (G1)."""
+    for entry in entries if raft.config.outgoing and raft.role is Role.LEADER else ():
+        if entry.kind == KIND_CONFIG and entry.term == raft.term and Config.decode(entry.data) == raft.config:
+            holders = {raft.id, *(peer.replica for peer in raft.status().peers if peer.match >= entry.index)}
+            if 2 * len(holders.intersection(raft.config.outgoing)) <= len(raft.config.outgoing):
+                yield f"has committed entry {entry.index} without the outgoing voters"
+
+
+class ClosedReads:
+    """Reads at a replica's closed timestamp where transactions are prepared: an answer never changes (G15)."""
+
+    def __init__(self) -> None:
+        self._answers: list[tuple[api.SnapshotGet, api.Response]] = []
+
+    def judge(self, replica: Replica) -> Iterator[str]:
+        """After entries have applied."""
+        for request, answer in self._answers:
+            if replica.read_closed(request) not in (None, answer):
+                yield f"has written at or below {request.at}, where it would have answered"
+        self._answers = []
+        if (state := replica.state) is not None:
+            for prepared in state.prepares.values():
+                request = api.SnapshotGet(state.closed_ts, [prepared.first_key()])
+                if (found := replica.read_closed(request)) is not None:
+                    self._answers.append((request, found))
+
+
+def misplaced(nodes: list[Node], *, repairs: bool) -> str:
+    """What the running nodes have yet to do about their replicas; `repairs`: lost ones are replaced soon."""
+    ranges = sorted({one for node in nodes for one in node.store.descriptors()}, key=lambda one: one.start)
+    if not cover_all(ranges):
+        return f"the ranges held do not cover each key once: {[(one.range_id, one.generation) for one in ranges]}"
+    policy = max((node.policy for node in nodes), key=lambda one: one.version)
+    running = {node.node for node in nodes}
+    staying = {one for one in running if policy.stage(one) is Stage.ACTIVE}
+    able = staying - policy.drained.keys()
+    repairs = repairs and 2 * len(running) > len(nodes[0].all_members())
+    for one in ranges:
+        holders = {node.node for node in nodes if node.store.descriptor_of(one.range_id)}
+        if holders != running.intersection(one.nodes()):
+            return f"range {one.range_id} is held by {sorted(holders)}, and names {one.nodes()}"
+        if repairs and len(holders & staying) < min(policy.default.num_replicas, len(able)):
+            return f"range {one.range_id} is not repaired: {one.nodes()}"
+    leaving = {one: stage.name for one, stage in policy.stages.items() if stage is not Stage.DECOMMISSIONED}
+    if repairs and leaving and len(able) >= policy.default.num_replicas:
+        return f"nodes have not left: {leaving}"
+    return ""
