@@ -9,6 +9,9 @@ from typing import Any, TypeVar
 
 from txndb.cluster.identity import SPOKEN
 from txndb.cluster.node import Node
+from txndb.cluster.options import RaftOptions
+from txndb.cluster.policy import Policy
+from txndb.server.config import parse_locality
 from txndb.sim.broken import without
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.brain import NodeBrain, node_parts
@@ -40,7 +43,17 @@ def bury_worlds() -> None:
 class LeaseWorld:
     """The cluster; `run` lets virtual time pass until something is done."""
 
-    def __init__(self, *canaries: str, seed: int = 1, started: int = NODES, speaks: int = SPOKEN) -> None:
+    def __init__(
+        self,
+        *canaries: str,
+        seed: int = 1,
+        started: int = NODES,
+        speaks: int = SPOKEN,
+        machines: int = NODES,
+        policy: Policy = Policy(),
+        localities: Sequence[str] = (),
+        raft: RaftOptions = RaftOptions(),
+    ) -> None:
         """A `seed` divisible by three puts each node on a host of its own. The last nodes may begin later: `join`. All
         run a program that speaks this version."""
         bury_worlds()
@@ -53,21 +66,26 @@ class LeaseWorld:
             network=self.network,
             parts=node_parts(),
             seed=seed,
-            machines=NODES,
+            machines=machines,
+            policy=policy,
+            raft=raft,
             engine_flush_bytes=1_000_000,
             catalog_lease_us=LEASE_US,
             outcome_ttl_us=OUTCOME_TTL_US,
         ).hosts()
         for host in self.hosts:
             host.speaks = speaks
+        for host, locality in zip(self.hosts, localities, strict=False):
+            host.locality = parse_locality(locality)
         for number in range(1, started + 1):
             self.join(number)
 
     def join(self, number: int) -> None:
-        """Start a node, and wait until it holds replicas."""
+        """Start a node, and wait until it votes if it is one of the first three."""
         self.hosts[number - 1].start()
         self._until_ready(self.hosts[number - 1])
-        self._until(lambda: bool(self.node(number).replica_digests()))
+        held = self.node(number).store.descriptors
+        self._until(lambda: number > NODES or any(not one.is_changing for one in held()))
 
     def run(self, work: Coroutine[Any, Any, T], bound_s: float = 60.0) -> T:
         """Virtual time passes until `work` is done."""
@@ -144,10 +162,14 @@ class LeaseWorld:
         incarnation.resume()
 
     def isolate(self, number: int) -> None:
-        self.network.block([link for n in range(1, NODES + 1) if n != number for link in both(number, n)])
+        self.network.block(
+            [link for n in range(1, len(self.hosts) + 1) if n != number for link in both(number, n)]
+        )
 
     def rejoin(self, number: int) -> None:
-        self.network.unblock([link for n in range(1, NODES + 1) if n != number for link in both(number, n)])
+        self.network.unblock(
+            [link for n in range(1, len(self.hosts) + 1) if n != number for link in both(number, n)]
+        )
 
     async def connect_later(self, number: int, sql: str) -> list[tuple[Any, ...]]:
         """Connect and run one statement, for `start`: connecting may have to wait as well."""

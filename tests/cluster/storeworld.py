@@ -20,7 +20,8 @@ from txndb.cluster.body import IoExecutor, Rand, Transport
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.replicas.opening import reconcile_store
-from txndb.cluster.replicas.store import IncomingSnapshot, Store
+from txndb.cluster.replicas.snapshots import IncomingSnapshot
+from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
@@ -283,7 +284,8 @@ class StoreWorld:
         assert settings is not None
         config = Config(here.replicas)
         applied = msgspec.msgpack.encode(Applied(index, TERM, Timestamp(0)))
-        incoming = IncomingSnapshot(here, settings, applied, config, list(pairs))
+        incoming = IncomingSnapshot(here, settings, applied)
+        incoming.pairs = list(pairs)
         message = SnapshotMessage(ME, FIRST, TERM, index, TERM, config)
         return self.store.on_snapshot(here.range_id, incoming, message)
 
@@ -330,6 +332,9 @@ class StoreWorld:
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:
         self.collected(replica, effect)
+
+    def on_superseded(self, range_id: RangeId) -> None:
+        self.story.append(f"r{range_id} superseded")
 
     def start_snapshot(self, replica: Replica, to: ReplicaId) -> None:
         self.story.append(f"snapshot to {to}")

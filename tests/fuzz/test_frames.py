@@ -74,7 +74,10 @@ def test_no_frame_makes_a_handler_raise(seed: int) -> None:
     before = kept(world)
     for _ in range(60):
         number, sender, payload = rng.choice(frames)
-        world.node(number).on_message(sender, damaged(rng, payload))
+        world.hosts[number - 1].incarnation.call_soon(
+            world.node(number).on_message, sender, damaged(rng, payload)
+        )
+        world.loop.run_until_us(world.loop.now_us)
         if rng.random() < 0.1:
             world.wait(0.1)
     assert kept(world) == before

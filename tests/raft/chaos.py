@@ -247,10 +247,14 @@ class ChaosCluster(Cluster):
 
     def change(self, member: Member) -> None:
         for leader in self.leaders():
-            voters = set(leader.up.config.voters)
-            voters ^= {ReplicaId(self.rng.randint(1, self.size))}
+            now = leader.up.config
+            voters = set(now.voters) ^ {ReplicaId(self.rng.randint(1, self.size))}
+            joint = bool(now.learners) or self.rng.random() < 0.5
+            if joint:
+                voters = set(self.rng.sample(now.members, self.rng.randint(1, len(now.members))))
+            others = [ReplicaId(n) for n in self.members if n not in voters and n not in now.voters]
             if voters:
-                config = Config(tuple(sorted(voters)))
+                config = Config(tuple(sorted(voters)), now.voters if joint else (), tuple(others))
                 self.attempt(lambda to=leader, new=config: to.up.propose_config(new, to.now_us))
 
     def attempt(self, call: object) -> bool:

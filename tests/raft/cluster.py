@@ -184,7 +184,10 @@ class Member:
         if ready.snapshot is not None:
             image = self.cluster.received.pop((self.id, ready.snapshot.index))
             self.image, self.base = image.copy(), image.copy()
-            self.log.reset(ready.snapshot.index, ready.snapshot.term)
+            if ready.snapshot.keeps_log:
+                self.log.truncate(ready.snapshot.index)
+            else:
+                self.log.reset(ready.snapshot.index, ready.snapshot.term)
         if ready.hard_state is not None:
             self.durable_hard = ready.hard_state
         self.durable_log = self.log.copy()

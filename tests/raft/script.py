@@ -9,6 +9,9 @@ Member n's timeout is 500 + 100 * (n - 1) ms, messages arrive in the order sent,
     drop [FROM>TO …]           lose what is under way (of these pairs)
     time MS [quiet]            let MS pass; deadlines are met, messages delivered at once ("quiet": they wait)
     campaign N | propose N DATA… | transfer N TO | config N VOTERS | quiesce N | unquiesce N
+    learners N [LEARNERS] | joint N VOTERS      N proposes these learners, or a joint change to these voters
+    hollow N                   N gives its state up
+    silently COMMAND …         without its trace
     snapshots fail|ok          whether snapshots arrive from now on
     isolate N | cut FROM>TO | heal | crash N | restart N | compact N INDEX
     hold N | release N         N's disk stalls: its Readies are begun and not finished
@@ -45,10 +48,19 @@ from txndb.raft import (
 )
 
 
+def format_config(config: Config) -> str:
+    parts = (("", config.voters), (" outgoing=", config.outgoing), (" learners=", config.learners))
+    return "".join(name + ",".join(map(str, part)) for name, part in parts if part)
+
+
+def replicas(text: str) -> tuple[ReplicaId, ...]:
+    return tuple(ReplicaId(int(number)) for number in text.split(",") if number)
+
+
 def format_entry(entry: Entry) -> str:
     """index/term and what the entry holds."""
     if entry.kind == KIND_CONFIG:
-        text = "config " + ",".join(map(str, Config.decode(entry.data).voters))
+        text = "config " + format_config(Config.decode(entry.data))
     else:
         text = entry.data.decode() or "-"
     return f"{entry.index}/{entry.term} {text}"
@@ -209,8 +221,25 @@ class RaftScript:
         return "\n".join(f"index {raft.propose(item.encode(), self.cluster.now_us)}" for item in data)
 
     def _do_config(self, number: str, voters: str) -> str:
-        config = Config(tuple(ReplicaId(int(voter)) for voter in voters.split(",")))
+        config = Config(replicas(voters))
         return f"index {self._member(number).up.propose_config(config, self.cluster.now_us)}"
+
+    def _do_learners(self, number: str, learners: str = "") -> str:
+        raft = self._member(number).up
+        return f"index {raft.propose_config(Config(raft.config.voters, (), replicas(learners)), self.cluster.now_us)}"
+
+    def _do_joint(self, number: str, voters: str) -> str:
+        raft = self._member(number).up
+        return (
+            f"index {raft.propose_config(Config(replicas(voters), raft.config.voters), self.cluster.now_us)}"
+        )
+
+    def _do_hollow(self, number: str) -> None:
+        self._member(number).up.lose_state()
+
+    def _do_silently(self, name: str, *arguments: str) -> str:
+        getattr(self, f"_do_{name}")(*arguments)
+        return ""
 
     def _do_transfer(self, number: str, target: str) -> None:
         self._member(number).up.transfer(ReplicaId(int(target)), self.cluster.now_us)
@@ -269,7 +298,7 @@ class RaftScript:
             lines.append(
                 f"{member.id}: {status.role.name.lower()} t{status.term} vote={status.vote} leader={status.leader} "
                 f"last={status.last_index} stable={status.stable} commit={status.commit} "
-                f"voters={','.join(map(str, status.config.voters))}{asleep}"
+                f"voters={format_config(status.config)}{asleep}"
             )
         return "\n".join(lines)
 

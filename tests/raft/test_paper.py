@@ -564,6 +564,71 @@ def test_a_removed_voter_stands_until_its_removal_is_committed() -> None:
     assert raft.status().role is Role.FOLLOWER and raft.deadline_us == NEVER_US
 
 
+def joint_rig() -> Rig:
+    """A leader of 1, 2, 3 that has just proposed to go to 1, 4, 5."""
+    rig = Rig()
+    raft = rig.elect()
+    rig.accept(TWO)
+    raft.propose_config(Config(FIVE[:3], (), FIVE[3:]), LATE_US)
+    rig.run()
+    for peer in FIVE[1:]:
+        rig.accept(peer)
+    raft.propose_config(Config((ONE, *FIVE[3:]), FIVE[:3]), LATE_US)
+    rig.sent.clear()
+    rig.run()
+    return rig
+
+
+def test_a_learner_gets_the_log_and_does_not_count() -> None:
+    """A new server catches up first, outside of every majority. Reference: dissertation §4.2.1."""
+    rig = Rig()
+    raft = rig.elect()
+    rig.accept(TWO)
+    index = raft.propose_config(Config(FIVE[:3], (), FIVE[3:]), LATE_US)
+    rig.run()
+    assert {append.to for append in rig.took(Append)} >= set(FIVE[3:])
+    for learner in FIVE[3:]:
+        rig.accept(learner)
+    assert raft.commit < index
+
+
+def test_both_halves_get_the_log() -> None:
+    """While joint, entries go to the servers of either configuration. Reference: dissertation §4.3."""
+    assert {append.to for append in joint_rig().took(Append)} == set(FIVE[1:])
+
+
+@pytest.mark.parametrize(("half", "other"), [(FIVE[1:3], FIVE[3]), (FIVE[3:], TWO)])
+def test_a_joint_commit_takes_both_majorities(half, other) -> None:
+    """Neither configuration decides alone, and the new one follows only the committed joint one.
+    Reference: dissertation §4.3."""
+    rig = joint_rig()
+    index = rig.raft.last_index
+    for voter in half:
+        rig.accept(voter)
+    assert rig.raft.commit < index == rig.raft.last_index
+    rig.accept(other)
+    assert rig.raft.commit == index and rig.raft.config == Config((ONE, *FIVE[3:]))
+
+
+@pytest.mark.parametrize("half", [FIVE[1:3], FIVE[3:]])
+def test_one_half_neither_keeps_a_leader_nor_elects_one(half) -> None:
+    """Lease, check-quorum, pre-votes and votes take both majorities too. Reference: dissertation §4.3."""
+    rig, later = joint_rig(), LATE_US + 2_000_000
+    raft = rig.raft
+    for voter in half:
+        rig.step(HeartbeatResponse(ONE, voter, raft.term, later, 0), later)
+    assert raft.lease_until_us < later
+    raft.tick(later)
+    assert raft.role is Role.FOLLOWER
+    raft.campaign(later)
+    term, other = raft.term + 1, next(voter for voter in FIVE[1:] if voter not in half)
+    for response, role in ((PreVoteResponse, Role.PRE_CANDIDATE), (VoteResponse, Role.CANDIDATE)):
+        for voter in (*half, other):
+            assert raft.role is role
+            rig.step(response(ONE, voter, term, True), later)
+    assert raft.role is Role.LEADER
+
+
 # -- §7 --------------------------------------------------------------------------------------------------------------
 
 

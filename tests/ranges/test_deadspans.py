@@ -11,8 +11,9 @@ from tests.goldenlib import parse_command
 from tests.ranges.lockscript import make_txn
 from tests.ranges.rangescript import RangeScript, stamp
 from txndb.ids import Timestamp
-from txndb.ranges import api, leaseholder
-from txndb.ranges.leaseholder import DEAD_PAIRS_MIN, NEWEST
+from txndb.ranges import api
+from txndb.ranges.leaseholder import NEWEST
+from txndb.ranges.reading import DEAD_PAIRS_MIN
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 
@@ -40,21 +41,21 @@ def test_the_head_of_a_queue_is_found_at_once_when_many_jobs_are_done() -> None:
         write(script, b"k%06d" % number, b"job", stamp(3))
     holder = script.at.leaseholder
     head = api.Scan(make_txn("A", 1), b"", b"a", b"z", 1, 1, False, b"", 0)
-    first = holder._page(head, NEWEST)
+    first = holder._reader.page(head, NEWEST)
     assert first.rows == [(b"k900000", b"job")]
     (span,) = script.at.state.dead.spans
     assert (span.start, span.end) == (b"a", b"k900000")
-    assert holder._walk(head, span.end, NEWEST).examined == 1
-    assert holder._page(head, NEWEST) == first
+    assert holder._reader._walk(head, span.end, NEWEST).examined == 1
+    assert holder._reader.page(head, NEWEST) == first
     write(script, b"k900000", None, stamp(4))
-    assert holder._page(head, NEWEST).rows == [(b"k900001", b"job")]
+    assert holder._reader.page(head, NEWEST).rows == [(b"k900001", b"job")]
     write(script, b"k000007", b"again", stamp(5))
-    assert holder._page(head, NEWEST).rows == [(b"k000007", b"again")]
+    assert holder._reader.page(head, NEWEST).rows == [(b"k000007", b"again")]
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_pages_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leaseholder, "DEAD_PAIRS_MIN", 1)
+    monkeypatch.setattr("txndb.ranges.reading.DEAD_PAIRS_MIN", 1)
     rng = Random(seed)
     script = begun()
     holder, state = script.at.leaseholder, script.at.state
@@ -68,7 +69,7 @@ def test_pages_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytes
         at = rng.choice((NEWEST, stamp(now), stamp(rng.randrange(1, now + 1))))
         limit, reverse = rng.randrange(1, 6), rng.random() < 0.2
         passed += state.dead.at(low, at) is not None and not reverse
-        page = holder._page(api.SnapshotScan(at, low, high, limit, reverse, b""), at)
+        page = holder._reader.page(api.SnapshotScan(at, low, high, limit, reverse, b""), at)
         plain = mvcc.scan(script.engine, low, high, at, limit=limit, reverse=reverse)
         assert page.rows == plain.rows
         assert page.newest >= plain.max_version_ts

@@ -11,7 +11,7 @@ import pytest
 from tests.ranges.rangescript import stamp
 from tests.ranges.test_deadspans import begun, write
 from txndb.ids import Timestamp
-from txndb.ranges import api, leaseholder
+from txndb.ranges import api
 from txndb.ranges.leaseholder import NEWEST
 from txndb.ranges.pages import KeptPages, Shelf
 from txndb.storage import mvcc
@@ -29,7 +29,7 @@ def _joined() -> tuple[mvcc.Take, Callable[[], bytes]]:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_digests_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leaseholder, "PAGE_ROWS_MAX", 4)
+    monkeypatch.setattr("txndb.ranges.reading.PAGE_ROWS_MAX", 4)
     rng = Random(seed)
     script = begun()
     holder, state = script.at.leaseholder, script.at.state
@@ -47,7 +47,7 @@ def test_digests_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pyt
         found, newest = b"", 0
         while low:
             kept += state.pages.at(low, high, at) is not None
-            page = holder._page(api.SnapshotScan(at, low, high, 0, False, b"digest"), at)
+            page = holder._reader.page(api.SnapshotScan(at, low, high, 0, False, b"digest"), at)
             found, newest, low = found + page.rows[0][1], max(newest, page.newest), page.resume
         assert found == b"".join(value for _, value in plain.rows)
         assert newest >= plain.max_version_ts

@@ -113,4 +113,4 @@ def test_a_run_of_keys_is_read_as_each_of_them_would_be(seed: int) -> None:
                 mvcc.put(batch, key, stamp(at), rng.randbytes(3))
     script.engine.write(batch)
     holder = script.at.leaseholder
-    assert holder._gather_run(keys, NEWEST) == holder._gather(keys, NEWEST)
+    assert holder._reader.gather_run(keys, NEWEST) == holder._reader.gather(keys, NEWEST)

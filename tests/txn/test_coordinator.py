@@ -346,6 +346,26 @@ def test_M7_no_cancel_hides_the_recorded_outcome() -> None:
     run(story)
 
 
+def test_M7_a_cancelled_commit_that_is_aborted_asks_for_no_other_attempt() -> None:
+    async def story(gateway: FakeGateway) -> None:
+        txn = gateway.begin()
+        await txn.get([b"b"], Lock.EXCLUSIVE)
+        txn.put(b"b", b"1")
+
+        def cancelled_on_its_way(range_id, request, waiter):
+            if isinstance(request, api.OnePhase):
+                commit.cancel()
+                return None
+            return api.Outcome(api.ABORTED, Timestamp(0))
+
+        gateway.holders.call_local = cancelled_on_its_way
+        commit = asyncio.ensure_future(txn.commit())
+        await asyncio.wait([commit])
+        assert commit.cancelled() and not gateway.living
+
+    run(story)
+
+
 def test_M7_no_cancel_hides_the_outcome_when_the_first_answer_was_lost() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()

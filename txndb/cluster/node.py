@@ -115,7 +115,7 @@ class Node:
         self.retired = asyncio.Event()
         """Set when the node is decommissioned: whoever runs it stops it, gracefully."""
         self.nearby = NearbyReads(self)
-        self.sql = SqlNode(self)
+        self.sql = SqlNode(self, self.placement, self.nearby)
         self.compile_program: ProgramCompiler = self.sql.compile_program
         self.upkeep = Upkeep(self, self.placement)
         self.growth = self.upkeep.growth
@@ -597,6 +597,8 @@ class Node:
         self.store.on_back(peer)
         whereabouts.on_reached(self)
         self.membership.tell(peer)
+        if self._refused:  # after a recovery only this node may know of them
+            self.send(peer, PolicyNews(self.policy))
         self.send(peer, Descriptors(self.store.descriptors()))
         self.sql.notifier.on_peer_up(peer)
 
@@ -683,6 +685,7 @@ class Node:
             "txndb_peers_connected": float(len(self.live_peers)),
             "txndb_disk_has_room": float(store.has_room),
             "txndb_cluster_version": float(self.version.in_use),
+            "txndb_nearby_reads_total": self.nearby.served_count,
             **self.health.metrics(),
             **self.placement.metrics(),
             **self.sql.services.statements.metrics(),
@@ -714,7 +717,7 @@ class Node:
             "applied": state.applied_index if state is not None else 0,
             "start": state.descriptor.start.hex() if state is not None else "",
             "end": state.descriptor.end.hex() if state is not None else "",
-            "nodes": list(state.descriptor.nodes()) if state is not None else [],
+            "nodes": state.descriptor.sure_nodes() if state is not None else [],
         }
 
     def replica_digests(self) -> dict[int, tuple[int, bytes]]:

@@ -5,24 +5,29 @@ from __future__ import annotations
 import asyncio
 
 from txndb.cluster.catalogleases import NodeLeases
+from txndb.cluster.nearby import NearbyReads
 from txndb.cluster.notifier import Notifier
+from txndb.cluster.placement.control import Control
+from txndb.cluster.placement.placement import Placement
+from txndb.cluster.placement.tables import InternalTables
 from txndb.cluster.role import NodeRole
 from txndb.cluster.surveyor import Surveyor
 from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
+from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.ids import NodeId
-from txndb.ranges import api
-from txndb.ranges.descriptor import node_of
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.pgcatalog import system_schemas
-from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows
+from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.exec.ddl.garbage import collect_garbage
 from txndb.sql.exec.memory import Budget
 from txndb.sql.exec.program import program_compiler
+from txndb.sql.session.cluster import RangeShape
 from txndb.sql.session.logins import Login, find_login
 from txndb.sql.session.opening import open_session
-from txndb.sql.session.services import RangeRow, SqlServices
+from txndb.sql.session.planning.asof import follower_function
+from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
 from txndb.txn.api import Lock, ProgramCompiler, Txn
 from txndb.txn.run import run
@@ -37,8 +42,9 @@ READ_ANEW_S = 0.05
 class SqlNode:
     """What SQL needs of a node, and a node of SQL (the `Admin` of its sessions)."""
 
-    def __init__(self, node: NodeRole) -> None:
+    def __init__(self, node: NodeRole, placement: Placement, nearby: NearbyReads) -> None:
         self._node = node
+        self.control = Control(node, placement, nearby)
         self._collecting = False
         self.compile_program: ProgramCompiler = program_compiler()
         rand, time = node.body.rand, node.body.time
@@ -55,6 +61,9 @@ class SqlNode:
             budget=Budget(node.options.limits, node.body.open_scratch),
             host=node,
         )
+        self.services.virtual.register_function(follower_function(self.services))
+        for table in InternalTables(node, placement.roster).tables():
+            self.services.virtual.register(table)
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
         self.services.statements.log = node.body.event
@@ -109,26 +118,9 @@ class SqlNode:
         """Make `key` the start of a range."""
         await self._node.growth.split(key)
 
-    async def ranges(self, start: bytes, end: bytes) -> list[RangeRow]:
+    async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         """The ranges that overlap [start, end), in key order, as their leaseholders describe them."""
-        rows: list[RangeRow] = []
-        sender = self._node.sender
-        key = start
-        while key < end:
-            response = await sender.send(key, api.Describe(key), sender.deadline_us())
-            if isinstance(response, api.Description):
-                found = response.descriptor
-                rows.append(
-                    (
-                        found.range_id,
-                        found.start,
-                        found.end,
-                        node_of(response.leaseholder),
-                        list(found.nodes()),
-                    )
-                )
-                key = found.end
-        return rows
+        return await self.control.ranges(start, end)
 
     def on_message(self, sender: NodeId, item: SessionMessage) -> None:
         """A message of the SQL layer from another node."""
@@ -140,11 +132,21 @@ class SqlNode:
             return
         self._collecting = True
         try:
-            await collect_garbage(self._node, GARBAGE_CHUNKS_MAX)
+            await collect_garbage(self._node, GARBAGE_CHUNKS_MAX, self.on_emptied)
         except (RetryError, UnavailableError) as error:
             self._node.body.event(f"collecting dropped tables waits: {error.message}")
         finally:
             self._collecting = False
+
+    async def on_emptied(self, table_id: int, index_id: int) -> None:
+        """The ranges of what was dropped may be merged away, and a dropped table's zone goes."""
+        node, start = self._node, index_prefix(table_id, index_id)
+        if node.version_in_use < 3:
+            return
+        ranges = await self.ranges(start, prefix_end(start))
+        await self.control.loosen([one.start for one in ranges if one.start >= start])
+        if table_id in node.policy.tables and await node.snapshot().get([descriptor_key(table_id)]) == [None]:
+            await self.control.configure_zone(table_id, {})
 
     def on_time(self) -> None:
         """Called about once a second."""

@@ -101,6 +101,10 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         """The nodes that hold voters, in the order of `replicas`."""
         return tuple(node_of(r) for r in self.replicas)
 
+    def sure_nodes(self) -> list[NodeId]:
+        """For people: a change shows when it is over, for only then can a node of before be spared."""
+        return [node_of(voter) for voter in self.outgoing or self.replicas]
+
     def replica_on(self, node: NodeId) -> ReplicaId | None:
         """The voter a node holds, if any."""
         for replica in self.replicas:

@@ -628,6 +628,8 @@ class Leaseholder:
         if len(items) > RUN_MIN and entry.has_many_points and self.locks.is_free(entry, start, end):
             items = [(start, end, EXCLUSIVE)]
         passed = request.may_pass and self.locks.has_older_writer(entry, start, end)
+        # Never past what is prepared: its client may have been told of its commit.
+        passed = passed and all(one.part_of(start, end) is None for one in self.state.prepares.values())
         if passed:
             items = [item for item in items if item[1] is None]
         if not self._acquire(entry, items, handle, request):

@@ -14,6 +14,7 @@ _COMMANDS: Final[Commands] = {
     "demo": SERVER["demo"],
     "sql": ("txndb.shell.main", "command", "SQL shell."),
     "backup": ("txndb.shell.backup", "command", "Take, list, verify and restore backups."),
+    "node": ("txndb.shell.nodes", "command", "List, drain and remove the nodes of a cluster."),
     "cert": ("txndb.tls.cli", "command", "Make certificates for nodes and clients."),
     "bench": SERVER["bench"],
     "sim": ("txndb.sim.cli", "sim", "Run the cluster in the simulator, from a seed."),

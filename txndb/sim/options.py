@@ -210,8 +210,7 @@ def draw_options(
     catalog_lease_us = later.choice((2_000_000, 5_000_000, CATALOG_LEASE_US))
     if _draw_race(derive(seed, "options/race"), workload or drawn_workload) and sql and disturbed:
         database_kinds, catalog_lease_us = (*database_kinds, SCHEMA_RACE), RACE_LEASE_US
-    nodes = nodes or drawn_nodes
-    clients = rng.randrange(3, 11)
+    nodes, clients = nodes or drawn_nodes, rng.randrange(3, 11)
     options = WorldOptions(
         seed=seed,
         workload=workload or drawn_workload,

@@ -338,8 +338,8 @@ class World:
             host.start()
             await self._until_ready(host)
         client = self._client(-1)
-        await self._until(lambda: not self._unrest(), BOOT_US, self._unrest)
         await self._until(lambda: not self._thin(), BOOT_US, self._thin)
+        await self._until(lambda: not self._unrest(), BOOT_US, self._unrest)
         await self.workload.set_up(client)
         client.close()
 

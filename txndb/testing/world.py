@@ -85,12 +85,9 @@ class SimulatedCluster:
 
     def _replicated(self) -> bool:
         wanted = min(3, len(self._hosts))
-        counts: dict[int, int] = {}
-        for host in self._hosts:
-            if host.brain is not None:
-                for range_id in host.brain.replica_digests():
-                    counts[range_id] = counts.get(range_id, 0) + 1
-        return bool(counts) and all(count >= wanted for count in counts.values())
+        brains = [host.brain for host in self._hosts if isinstance(host.brain, NodeBrain)]
+        held = [one for brain in brains for one in brain.node.store.descriptors()]
+        return bool(held) and all(len(one.sure_nodes()) >= wanted for one in held)
 
     # --- what a program uses
 

@@ -18,6 +18,7 @@ from txndb.server.cli import fail
     "--seconds", default=15.0, show_default=True, type=click.FloatRange(1.0), help="How long to transfer."
 )
 @click.option("--no-kill", is_flag=True, help="Leave the leader alone.")
+@click.option("--grow", is_flag=True, help="Another story: grow to five nodes, lose one for good, heal.")
 @click.option("--secure", is_flag=True, help="With TLS and logins everywhere.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object and nothing else.")
 @click.option("-e", "execute", metavar="SQL", help="Run SQL on the cluster afterwards, instead of the shell.")
@@ -30,6 +31,7 @@ def demo(
     as_json: bool,
     execute: str | None,
     secure: bool,
+    grow: bool,
 ) -> None:
     """A cluster of real processes loses its leader under load and keeps every cent."""
     from txndb.client import Error
@@ -37,8 +39,12 @@ def demo(
     from txndb.server.main import explain
     from txndb.tools.demo_cli import run_demo
 
+    if grow and (nodes != 3 or no_kill):
+        raise click.UsageError(
+            "--grow begins with three nodes and kills one: leave out --nodes and --no-kill."
+        )
     try:
-        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure)
+        ok = run_demo(ctx, nodes, seconds, not no_kill, as_json, execute, secure, grow)
     except TxndbError as e:
         fail(explain(e), 1)
     except Error as e:

@@ -19,7 +19,7 @@ import asyncio
 import random
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any, Final
@@ -42,6 +42,7 @@ RECONNECT_S: Final = 0.05
 READ_EVERY_S: Final = 0.5
 CALL_TIMEOUT_US: Final = 5_000_000
 _LOST: Final = (OperationalError, InterfaceError)
+Story = Callable[["Demo"], Awaitable[None]]
 
 
 class DemoResult(msgspec.Struct, frozen=True):
@@ -92,7 +93,18 @@ class Tally:
 class Demo:
     """One run against a started cluster."""
 
-    def __init__(self, cluster: LocalCluster, seconds: float, kill: bool) -> None:
+    def __init__(
+        self,
+        cluster: LocalCluster,
+        seconds: float,
+        kill: bool,
+        *,
+        story: Story | None = None,
+        splits: Sequence[int] = SPLITS,
+    ) -> None:
+        """`story`: what else is done to the cluster; the transfers end with it."""
+        self._story = story
+        self._splits = splits
         self.cluster = cluster
         self.seconds = seconds
         self.kill = kill
@@ -130,9 +142,15 @@ class Demo:
             group.create_task(self._reader(before))
             if self.kill:
                 group.create_task(self._kill_and_restart())
+            if self._story is not None:
+                group.create_task(self._play(self._story))
             while self.elapsed_s < self.seconds:
                 watch(self)
                 await asyncio.sleep(min(0.1, max(0.0, self.seconds - self.elapsed_s)))
+
+    async def _play(self, story: Story) -> None:
+        await story(self)
+        self.seconds = self.elapsed_s
 
     async def _judge(self, before: int, lasted_s: float) -> DemoResult:
         async with await connect(self.cluster.nodes[0]) as conn:
@@ -168,7 +186,7 @@ class Demo:
     async def _open_accounts(self, conn: Connection) -> None:
         await conn.execute("CREATE TABLE accounts (id INT PRIMARY KEY, balance BIGINT NOT NULL)")
         await conn.execute("CREATE TABLE transfers (id UUID PRIMARY KEY, source INT, target INT, amount INT)")
-        cuts = ", ".join(f"({cut})" for cut in SPLITS)
+        cuts = ", ".join(f"({cut})" for cut in self._splits)
         await conn.execute(f"ALTER TABLE accounts SPLIT AT VALUES {cuts}")
         rows = [f"{i}\t{BALANCE}\n".encode() for i in range(ACCOUNTS)]
         await conn.copy_in("COPY accounts (id, balance) FROM STDIN", rows)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import shutil
 import sys
 import tempfile
@@ -25,6 +26,7 @@ def run_demo(
     as_json: bool,
     execute: str | None,
     secure: bool = False,
+    grow: bool = False,
 ) -> bool:
     """The whole command; whether the demo was ok."""
     from txndb.tools.keyring import Keyring
@@ -38,8 +40,8 @@ def run_demo(
         with LocalCluster(
             directory, nodes, keyring=Keyring(directory / "certs") if secure else None
         ) as cluster:
-            result = _run(cluster, seconds, kill and nodes > 1, as_json)
-            _report(result, as_json)
+            result = _grow(cluster, as_json) if grow else _run(cluster, seconds, kill and nodes > 1, as_json)
+            _report(result, as_json, restarted=not grow)
             ok = result.ok
             if not as_json:
                 _afterwards(ctx, cluster.nodes[0].url, execute)
@@ -60,6 +62,20 @@ def _run(cluster: LocalCluster, seconds: float, kill: bool, as_json: bool) -> De
     for node in cluster.nodes:
         click.echo(f"  node {node.info.node}: {node.info.sql_url}")
     return _run_with_bar(run, seconds)
+
+
+def _grow(cluster: LocalCluster, as_json: bool) -> DemoResult:
+    from rich.live import Live
+
+    from txndb.tools.demo import Demo
+    from txndb.tools.grow import SPLITS, Growing
+
+    story = Growing()
+    run = Demo(cluster, math.inf, kill=False, story=story.play, splits=SPLITS)
+    if as_json:
+        return asyncio.run(run.run(lambda _: None))
+    with Live() as live:
+        return asyncio.run(run.run(lambda demo: live.update(story.picture(demo))))
 
 
 def _run_with_bar(run: Demo, seconds: float) -> DemoResult:
@@ -87,13 +103,13 @@ def _run_with_bar(run: Demo, seconds: float) -> DemoResult:
         return asyncio.run(run.run(watch))
 
 
-def _report(result: DemoResult, as_json: bool) -> None:
+def _report(result: DemoResult, as_json: bool, *, restarted: bool) -> None:
     from txndb.tools.demo import describe
 
     if as_json:
         click.echo(msgspec.json.encode(result).decode())
         return
-    if result.killed_node:
+    if result.killed_node and restarted:
         click.echo(
             f"Node {result.killed_node}, the leader, was killed with SIGKILL half-way and started again."
         )

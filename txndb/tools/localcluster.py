@@ -16,6 +16,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import count, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
@@ -199,9 +200,8 @@ class LocalCluster:
     def __init__(
         self, directory: Path, nodes: int, options: Sequence[str] = (), keyring: Keyring | None = None
     ) -> None:
-        self.nodes = [
-            LocalNode(i + 1, directory / f"node{i + 1}", options, keyring=keyring) for i in range(nodes)
-        ]
+        self._new = (LocalNode(i, directory / f"node{i}", options, keyring=keyring) for i in count(1))
+        self.nodes = list(islice(self._new, nodes))
 
     def start(self) -> None:
         """Found the cluster with the first node, then let the others join at once."""
@@ -216,6 +216,17 @@ class LocalCluster:
         except BaseException:
             self.close()
             raise
+
+    def add(self) -> LocalNode:
+        """One more node joins; it is among `nodes` when it is ready."""
+        node = next(self._new)
+        try:
+            self.restart(node)
+        except BaseException:
+            node.kill()
+            raise
+        self.nodes.append(node)
+        return node
 
     def restart(self, node: LocalNode) -> ReadyInfo:
         """Start a node again in its directory."""

@@ -48,6 +48,8 @@ class Commit:
         self._prepared: list[recovery.SpanPair] = []
         self._asked: list[recovery.SpanPair] = []
         """Every part that a prepare was sent for."""
+        self._cancelled = False
+        """Whether a cancellation was put off until the outcome is known."""
 
     @property
     def _deadline_us(self) -> int:
@@ -101,7 +103,10 @@ class Commit:
         if outcome.status == api.ABORTED:
             if self._prepared:
                 txn.finishing = self._gateway.spawn(self._abort(), "abort")
-            raise txn.dead("it was aborted while its commit was under way")
+            error = txn.dead("it was aborted while its commit was under way")
+            if self._cancelled:  # whoever is told to try again would do so
+                raise asyncio.CancelledError from error
+            raise error
         raise OutcomeUnknownError("the outcome of the commit is no longer recorded")
 
     async def _give_up(self) -> None:
@@ -154,7 +159,8 @@ class Commit:
         while True:
             try:
                 response = await self._sender.send(self._anchor, request, self._deadline_us, sending)
-            except (UnavailableError, asyncio.CancelledError):
+            except (UnavailableError, asyncio.CancelledError) as error:
+                self._cancelled = isinstance(error, asyncio.CancelledError)
                 return await self._ask_whatever_comes()
             if isinstance(response, api.Outcome):
                 if response.status == api.UNKNOWN_TOO_OLD and not sending.ambiguous:
@@ -192,6 +198,7 @@ class Commit:
             except asyncio.CancelledError:
                 if asking.cancelled():
                     raise
+                self._cancelled = True
 
     async def _ask(self) -> api.Outcome:
         """Learn the definite outcome from the anchor."""

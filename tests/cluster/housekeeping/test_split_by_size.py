@@ -10,11 +10,15 @@ from txndb.encoding.keys import KEY_MAX, META, META_END
 from txndb.errors import OutcomeUnknownError, SqlError
 from txndb.ids import RangeId
 from txndb.sim.machine.brain import NodeBrain
-from txndb.txn.routing import meta_key
+from txndb.txn.routing import encode_descriptor, meta_key
+
+
+def _split_at(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
+    monkeypatch.setattr("txndb.cluster.housekeeping.growth.Growth._bytes_max", lambda self, state: size)
 
 
 def test_a_range_that_grows_is_split_by_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.RANGE_BYTES_SPLIT", 40_000)
+    _split_at(monkeypatch, 40_000)
     world = LeaseWorld()
     connection = world.connect(1)
     world.execute(connection, "CREATE TABLE t (k int PRIMARY KEY, v text)")
@@ -34,7 +38,7 @@ def test_a_range_that_grows_is_split_by_size(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_a_split_waits_for_who_has_worked_there_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
     """The right half's first leader may be another node, and then its locks are lost."""
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.RANGE_BYTES_SPLIT", 40_000)
+    _split_at(monkeypatch, 40_000)
     world = LeaseWorld()
     worker, writer = world.connect(1), world.connect(2)
     world.execute(writer, "CREATE TABLE t (k int PRIMARY KEY, v text)", "CREATE TABLE u (k int)")
@@ -60,7 +64,7 @@ def test_the_index_of_ranges_is_never_split(monkeypatch: pytest.MonkeyPatch) -> 
     for cut in (META, meta_key(KEY_MAX)):
         with pytest.raises(SqlError, match="the index of ranges must stay in one range"):
             world.finish(process.spawn(node.growth.split(cut)))
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.RANGE_BYTES_SPLIT", 1)
+    _split_at(monkeypatch, 1)
     (first,) = [slot.replica for slot in node.store.slots.values() if slot.replica.range_id == 1]
     assert first.state is not None
     world.finish(process.spawn(node.growth.weigh(first.state)))
@@ -83,7 +87,7 @@ def _largest(world: LeaseWorld) -> int:
 
 
 def test_the_ranges_of_a_single_node_are_split_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.RANGE_BYTES_SPLIT", 40_000)
+    _split_at(monkeypatch, 40_000)
     world = LeaseWorld(started=1)
     _fill(world, 400)
     world.wait(10.0)
@@ -94,12 +98,11 @@ def test_a_full_node_gets_company_in_pieces_that_a_snapshot_can_carry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A voter that cannot get its snapshot stops its range for ever: a group of two commits nothing without it."""
-    world = LeaseWorld(started=1)
+    world = LeaseWorld(started=1, speaks=2)
     _fill(world, 400)  # in one range
     world.restart(1)  # which forgets how much was written
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.RANGE_BYTES_SPLIT", 40_000)
+    _split_at(monkeypatch, 40_000)
     monkeypatch.setattr("txndb.cluster.housekeeping.growth.SNAPSHOT_BYTES_MAX", 100_000)
-    monkeypatch.setattr("txndb.cluster.replicas.snapshots.SNAPSHOT_BYTES_MAX", 100_000)
     world.join(2)
     world.wait(10.0)
     assert world.at(2, "UPDATE t SET v = 'new' WHERE k = 399 RETURNING k") == [(399,)]
@@ -114,11 +117,9 @@ def test_a_full_node_gets_company_in_pieces_that_a_snapshot_can_carry(
 def test_a_range_that_no_snapshot_can_carry_goes_on_alone_until_it_is_lighter(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.RANGE_BYTES_SPLIT", 40_000)
-    monkeypatch.setattr("txndb.cluster.housekeeping.garbage.RANGE_BYTES_SPLIT", 40_000)
+    _split_at(monkeypatch, 40_000)
     monkeypatch.setattr("txndb.cluster.housekeeping.growth.SNAPSHOT_BYTES_MAX", 100_000)
-    monkeypatch.setattr("txndb.cluster.replicas.snapshots.SNAPSHOT_BYTES_MAX", 100_000)
-    world = LeaseWorld(started=1)
+    world = LeaseWorld(started=1, speaks=2)
     connection = world.connect(1)
     world.execute(connection, "CREATE TABLE t (k int PRIMARY KEY, v text)", "INSERT INTO t VALUES (1, '')")
     for number in range(12):  # the versions of one row stay together
@@ -131,7 +132,7 @@ def test_a_range_that_no_snapshot_can_carry_goes_on_alone_until_it_is_lighter(
 
 def test_pairs_get_their_third_replica_before_others_get_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
     """A group of two stands still when it loses either."""
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.RANGE_BYTES_SPLIT", 10_000)
+    _split_at(monkeypatch, 10_000)
     world = LeaseWorld(started=1)
     _fill(world, 400)
     world.wait(5.0)
@@ -160,20 +161,24 @@ def test_a_row_of_the_index_whose_outcome_nobody_told_is_written_again(
     (descriptor,) = node.descriptors()
     grown = msgspec.structs.replace(descriptor, generation=descriptor.generation + 1)
 
-    async def lose(node: object, key: bytes, change: object) -> None:
+    async def lose(*arguments: object, **options: object) -> None:
         raise OutcomeUnknownError("no quorum answers what became of it")
 
     with monkeypatch.context() as patched:
-        patched.setattr("txndb.cluster.housekeeping.upkeep.change_row", lose)
-        world.finish(process.spawn(node.upkeep._write_meta(grown)))
+        patched.setattr("txndb.cluster.housekeeping.index.run", lose)
+        process.call_soon(node.upkeep.index.publish, grown)
+        world.wait(0.2)
     world.wait(1.0)
-    assert node.upkeep._meta_written[grown.range_id] == grown.generation
+    assert world.finish(process.spawn(node.snapshot().get([meta_key(grown.end)]))) == [
+        encode_descriptor(grown)
+    ]
 
 
-def test_nobody_gets_a_replica_who_is_still_joining() -> None:
+@pytest.mark.parametrize("speaks", [2, 3])
+def test_nobody_gets_a_replica_who_is_still_joining(speaks: int) -> None:
     """It has no address to answer to before it is admitted, and its admission is a row of the very range that waited
     for its answer: a young cluster stopped for good."""
-    world = LeaseWorld(started=1)
+    world = LeaseWorld(started=1, speaks=speaks)
     world.wait(1.0)
     host, process = world.hosts[1], world.hosts[0].incarnation
     assert process is not None
@@ -190,7 +195,7 @@ def test_nobody_gets_a_replica_who_is_still_joining() -> None:
 
 def test_who_joins_while_its_member_restarts_is_counted_on_only_when_it_has_joined() -> None:
     """It hears of that one's new incarnation before it is admitted, and would speak to it."""
-    world = LeaseWorld(started=1)
+    world = LeaseWorld(started=1, speaks=2)
     world.wait(1.0)
     host = world.hosts[1]
     host.start()

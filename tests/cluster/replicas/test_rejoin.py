@@ -84,12 +84,12 @@ def test_a_peer_whose_snapshot_or_its_answer_is_lost_is_served_again_at_once(
     leader, away = fall_behind(world, monkeypatch)
     writer = world.connect(leader)
     world.rejoin(away)
-    under_way = world.node(leader).snapshots.under_way
+    sender = world.node(leader).placement.sender
     for _ in range(50_000):
-        if under_way:
+        if sender.under_way:
             break
         world.loop.run_until_us(world.loop.now_us + 100)
-    assert under_way
+    assert sender.under_way
     if answer_only:
         world.network.block([(away, leader)])
     else:

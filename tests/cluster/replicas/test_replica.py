@@ -272,3 +272,4 @@ class Member:
         self.options = NodeOptions(outcome_ttl_us=0)
         self.limits = NodeLimits(versions_us=0)
         self.version_in_use = 2
+        self.policy = self.options.policy

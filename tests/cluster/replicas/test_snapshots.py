@@ -10,7 +10,6 @@ import pytest
 
 from tests.cluster.storeworld import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead, node_over
 from txndb.cluster.node import Node
-from txndb.cluster.replicas.snapshots import SNAPSHOTS_MAX
 from txndb.ids import NodeId, ReplicaId
 from txndb.raft.types import Append, AppendResponse, HeartbeatResponse, PreVoteResponse, Role, VoteResponse
 from txndb.ranges.replica import Replica
@@ -67,12 +66,12 @@ def test_a_snapshot_whose_peer_goes_before_its_first_step_is_sent_again() -> Non
     world.snapshot_wanted = start_and_lose_the_peer
     show_an_empty_log(world)
     world.settle()
-    assert not wire.taken and not node.snapshots.under_way
+    assert not wire.taken and not node.placement.sender.under_way
 
     world.snapshot_wanted = node.start_snapshot
     world.step(1, HeartbeatResponse(ME, THIRD, TERM, world.loop.now_us, 0))
     world.settle()
-    assert wire.taken == [3] and not node.snapshots.under_way
+    assert wire.taken == [3] and not node.placement.sender.under_way
     assert [peer.state for peer in replica.raft.status().peers if peer.replica == THIRD] == ["probe"]
 
 
@@ -91,19 +90,19 @@ def lead_four_to_an_empty_node() -> tuple[StoreWorld, Node, Wire]:
 
 
 def test_a_node_that_lacks_all_is_not_sent_all_at_once() -> None:
-    """It holds each snapshot in memory until it is whole: together they may be more than it has."""
+    """One at a time, so that commits go on (G8)."""
     world, node, wire = lead_four_to_an_empty_node()
-    assert wire.under_way == SNAPSHOTS_MAX
+    assert wire.under_way == 1
     wire.clear.set()
     world.settle()
-    assert wire.taken == [3] * 4 and not node.snapshots.under_way
+    assert wire.taken == [3] * 4 and not node.placement.sender.under_way
 
 
 def test_snapshots_that_wait_for_their_turn_are_asked_for_again_when_their_peer_was_gone() -> None:
     world, node, wire = lead_four_to_an_empty_node()
-    node.on_peer_down(NodeId(3))
+    world.loop.call_soon(node.on_peer_down, NodeId(3))
     world.settle()
-    assert not wire.under_way and not node.snapshots.under_way
+    assert not wire.under_way and not node.placement.sender.under_way
     wire.clear.set()
     for range_id in range(1, 5):
         world.step(range_id, HeartbeatResponse(ME, THIRD, TERM, world.loop.now_us, 0))

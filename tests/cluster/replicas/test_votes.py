@@ -95,7 +95,7 @@ class Storm:
             assert candidates.setdefault((range_id, term), candidate) == candidate, "two votes in one term"
         spans = sorted((d.start, d.end) for d in world.store.descriptors())
         assert all(left[1] <= right[0] for left, right in pairwise(spans))
-        for number in world.store.slots:
+        for number in [number for number, slot in world.store.slots.items() if slot.installing is None]:
             assert world.applied(number) >= self.applied.get(number, 0), "what was applied is gone"
             self.applied[number] = world.applied(number)
 

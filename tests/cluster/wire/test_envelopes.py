@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from random import Random
 
 import pytest
@@ -12,8 +12,7 @@ from hypothesis import strategies as st
 
 from tests.cluster.storeworld import StoreWorld, alone
 from txndb.cluster.replicas import snapshots
-from txndb.cluster.replicas.snapshots import OutgoingSnapshot, receive
-from txndb.cluster.replicas.store import IncomingSnapshot
+from txndb.cluster.replicas.snapshots import IncomingSnapshot, OutgoingSnapshot
 from txndb.cluster.wire.envelopes import (
     Chain,
     decode_answer,
@@ -25,7 +24,7 @@ from txndb.cluster.wire.envelopes import (
     to_wire,
 )
 from txndb.errors import DamagedError, RetryError, TxndbError
-from txndb.ids import NodeId, RangeId
+from txndb.ids import RangeId
 from txndb.ranges import keys
 from txndb.sim.broken import without
 from txndb.sim.machine.network import damaged
@@ -128,12 +127,12 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> Sent:
 
 def received(messages: list[bytes]) -> IncomingSnapshot:
     """What a receiver makes of these messages."""
-
-    async def chunks() -> AsyncIterator[bytes]:
-        for chunk in messages[1:]:
-            yield chunk
-
-    return asyncio.run(receive(NodeId(1), messages[0], chunks()))[1]
+    chain = Chain()
+    _, incoming = snapshots.read_header(chain.open(messages[0]))
+    for chunk in messages[1:]:
+        incoming.take(chain.open(chunk))
+    incoming.must_be_whole()
+    return incoming
 
 
 def test_a_whole_snapshot_is_taken(sent: Sent) -> None:

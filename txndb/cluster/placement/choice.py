@@ -116,7 +116,7 @@ def _choose_swap(voters: Sequence[View], able: Sequence[View], zone: Zone, balan
 
 
 def change_towards(voters: Sequence[View], wanted: Sequence[View], leader: NodeId) -> Change | None:
-    """The next step to these very nodes. The leader goes last, for its successor knows nothing of the wish."""
+    """The next step to these very nodes. The leader goes last: its successor has to begin anew."""
     new = [one for one in wanted if one not in voters]
     out = sorted((one for one in voters if one not in wanted), key=lambda one: one.node == leader)
     if not new or not out or not all(one.takes for one in wanted):

@@ -19,6 +19,7 @@ import msgspec
 
 from txndb.cluster.placement.cutter import is_cold
 from txndb.cluster.placement.mover import Mover
+from txndb.cluster.placement.roster import Roster
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
 from txndb.ids import RangeId
@@ -36,6 +37,8 @@ STEP_US: Final = 500_000
 """For each step while the right is frozen: its clients wait meanwhile."""
 ASK_US: Final = 3_000_000
 ALIGN_S: Final = 30.0
+HAND_OVER_S: Final = 2.5
+"""A leader that has moved its own replica away goes on reporting the wish, so that its successor takes it up."""
 DOUBLINGS_MAX: Final = 6
 """Each try wakes both ranges: one that came to nothing is repeated ever more rarely."""
 
@@ -50,7 +53,8 @@ class Neighbours(msgspec.Struct, frozen=True, array_like=True):
 class Merger:
     """One node's."""
 
-    def __init__(self, node: NodeRole, mover: Mover) -> None:
+    def __init__(self, node: NodeRole, mover: Mover, roster: Roster) -> None:
+        self._roster = roster
         self._node = node
         self._mover = mover
         self.merging: set[RangeId] = set()
@@ -61,11 +65,13 @@ class Merger:
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Called about once a second."""
+        inherited = self._roster.aligned_by_others()
         for replica in leaders:
             holder = replica.leaseholder
             if holder is None or not holder.state.descriptor.loose or replica.range_id in self.merging:
                 continue
-            if holder.state.freeze is not None or (not self.merging and self._is_due(holder)):
+            goes_on = holder.state.freeze is not None or replica.range_id in inherited
+            if goes_on or (not self.merging and self._is_due(holder)):
                 self.merging.add(replica.range_id)
                 self._node.spawn(self._run(replica, holder), f"merge r{replica.range_id}")
 
@@ -150,6 +156,8 @@ class Merger:
             if not holder.serving or left.is_changing or left.may_merge(holder.state.descriptor):
                 break
             await asyncio.sleep(LOOK_S)
+        if not holder.serving:
+            await asyncio.sleep(HAND_OVER_S)
         return holder.serving and left.may_merge(holder.state.descriptor)
 
     async def _all_hold(self, left: RangeDescriptor, right: RangeDescriptor) -> bool:

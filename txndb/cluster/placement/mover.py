@@ -102,7 +102,10 @@ class Mover:
         ):
             return False
         rested = self._node.body.time.monotonic_us() - self._ended_us > BALANCE_EVERY_US
-        return rested or change.reason is Reason.MERGE
+        # Balance would pull apart what a merge brings together.
+        return change.reason is Reason.MERGE or (
+            rested and not self.wishes and not self._roster.aligned_by_others()
+        )
 
     def _begin(self, replica: Replica, change: Change) -> None:
         assert replica.state is not None

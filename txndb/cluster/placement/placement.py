@@ -33,7 +33,7 @@ class Placement:
         self.roster = Roster(node, self.keeper)
         self.mover = Mover(node, self.roster)
         self.cutter = Cutter(node)
-        self.merger = Merger(node, self.mover)
+        self.merger = Merger(node, self.mover, self.roster)
         self.departures = Departures(node, self.keeper, self.roster)
         self.strays = Strays(node)
         self.sender = SnapshotSender(node)
@@ -64,7 +64,7 @@ class Placement:
         """Called many times a second."""
         if (self.mover.go_on() or self._news) and self._is_on():
             self._news = False
-            self.roster.report()
+            self.roster.report(list(self.mover.wishes))
             self.mover.survey(list(self._node.store.leaders()))
 
     def on_time(self, leaders: list[Replica]) -> None:

@@ -14,7 +14,7 @@ from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.policy import Stage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
-from txndb.ids import NodeId
+from txndb.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
 
 AWAY_US: Final = 3_500_000
@@ -32,7 +32,8 @@ class Roster:
         self._heard: set[NodeId] = set()
         """Since the last turn."""
         self._turn_us = node.body.time.monotonic_us()
-        self._dead: set[NodeId] = set()
+        self._dead: dict[NodeId, list[NodeId]] = {}
+        """With the members that judged so: a node that joins to replace it does not open the case again."""
         self.stopping = False
 
     def on_report(self, sender: NodeId, report: Report) -> bool:
@@ -61,15 +62,19 @@ class Roster:
         for one in away:
             node.store.absent.add(one)
             node.store.on_away(one)
-        dead = {one for one in others if self.is_dead(one) and node.policy.stage(one) < Stage.STOPPING}
-        for one in sorted(dead - self._dead):
+        dead = {
+            one: self._judges(one)
+            for one in others
+            if self.is_dead(one) and node.policy.stage(one) < Stage.STOPPING
+        }
+        for one in sorted(dead.keys() - self._dead):
             node.body.event(
                 f"node {one} counts as dead: its replicas are replaced where another node can take them"
             )
         self._dead = dead
         return away
 
-    def report(self) -> None:
+    def report(self, aligning: list[RangeId]) -> None:
         """Tell the others."""
         node, store = self._node, self._node.store
         replicas = leases = load = 0
@@ -85,7 +90,9 @@ class Roster:
                 load += replica.leaseholder.meter.load
         able = store.has_room and node.clock.within_bound() and not self.stopping
         silent = [one for one, us in self._silent_us.items() if us >= node.policy.settings.node_dead_after]
-        report = Report(self._keeper.synced_version, able, receiving, replicas, leases, load, silent)
+        report = Report(
+            self._keeper.synced_version, able, receiving, replicas, leases, load, silent, aligning
+        )
         self.reports[node.node] = report
         for peer in node.live_peers:
             node.send(peer, report)
@@ -96,7 +103,8 @@ class Roster:
 
     def is_live(self, member: NodeId) -> bool:
         """Whether it reports."""
-        connected = member in self._node.live_peers and member in self.reports
+        reports = member in self.reports or self._node.version_in_use < 3
+        connected = reports and member in self._node.live_peers
         return member == self._node.node or (connected and self.silent_us(member) < AWAY_US)
 
     def is_dead(self, member: NodeId) -> bool:
@@ -104,8 +112,18 @@ class Roster:
         node = self._node
         if self.silent_us(member) < node.policy.settings.node_dead_after:
             return False
-        judges = [one.node for one in node.all_members() if node.policy.stage(one.node) < Stage.STOPPING]
-        return majority_value([self._misses(judge, member) for judge in judges]) > 0
+        return majority_value([self._misses(judge, member) for judge in self._judges(member)]) > 0
+
+    def _judges(self, member: NodeId) -> list[NodeId]:
+        node = self._node
+        return self._dead.get(member) or [
+            one.node for one in node.all_members() if node.policy.stage(one.node) < Stage.STOPPING
+        ]
+
+    def aligned_by_others(self) -> set[RangeId]:
+        """What the other members report as `aligning`."""
+        others = [one for one in self.reports if one != self._node.node and self.is_live(one)]
+        return {range_id for one in others for range_id in self.reports[one].aligning}
 
     def _misses(self, judge: NodeId, member: NodeId) -> bool:
         return judge == self._node.node or (self.is_live(judge) and member in self.reports[judge].silent)

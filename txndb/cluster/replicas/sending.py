@@ -87,6 +87,8 @@ class SnapshotSender:
                     answer = await body.transport.send_snapshot(node_of(to), outgoing.header, chunks)
                 return outgoing.index if answer == b"ok" else 0
             except (UnavailableError, ProtocolError, LimitError, TimeoutError) as error:
+                if not _is_due(replica, to):
+                    return 0
                 body.event(
                     f"snapshot of range {replica.range_id} to node {node_of(to)}: {str(error) or 'no answer'}"
                 )

@@ -129,6 +129,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     load: int
     silent: list[NodeId]
     """Whom it has not heard for `node_dead_after`."""
+    aligning: list[RangeId] = []
+    """The ranges whose replicas it brings to their neighbours', for a merge."""
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):

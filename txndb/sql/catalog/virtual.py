@@ -6,7 +6,7 @@ and what the session knows; nothing is read from storage.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -130,6 +130,8 @@ class VirtualColumn(msgspec.Struct, frozen=True):
 Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Any, ...]]]
 
 
+INTERNAL: Final = "txndb_internal"
+"""The schema that shows the cluster itself. Not public: the borders of ranges are values of rows."""
 _SECRET: Final = words(
     """pg_authid pg_shadow pg_statistic pg_statistic_ext_data pg_user_mapping pg_largeobject pg_hba_file_rules
     pg_ident_file_mappings pg_file_settings pg_config pg_shmem_allocations pg_backend_memory_contexts"""
@@ -146,11 +148,17 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     oid: int = 0
     of_cluster: bool = False
     """Its rows are made of `SessionInfo.survey`, for which all nodes are asked."""
+    fetch: Callable[[Catalog], Awaitable[list[tuple[Any, ...]]]] | None = None
+    """In place of `rows`, where these have to be waited for."""
 
     @property
     def is_public(self) -> bool:
         """Whether others than superusers may read it: none of txndb's own is."""
-        return self.schema in ("pg_catalog", "information_schema") and self.name not in _SECRET
+        return (
+            self.schema in ("pg_catalog", "information_schema")
+            and self.name not in _SECRET
+            and self.schema != INTERNAL
+        )
 
 
 class CatalogContext(msgspec.Struct, eq=False):
@@ -238,5 +246,5 @@ class VirtualSchemas:
         return self._tables.get((schema, name))
 
     def tables(self) -> list[VirtualTable]:
-        """All of them, in order of registration."""
-        return list(self._tables.values())
+        """Those that the catalogue lists, in order of registration."""
+        return [table for table in self._tables.values() if table.schema != INTERNAL]

@@ -555,6 +555,8 @@ class SplitAt(AlterAction, frozen=True, eq=False):
     """SPLIT AT VALUES (…), …: each row a prefix of the primary key (or index) columns."""
 
     rows: tuple[tuple[Expr, ...], ...]
+    undo: bool = False
+    """UNSPLIT; without rows, of all borders."""
 
 
 class AlterTable(Statement, frozen=True, eq=False):
@@ -643,6 +645,7 @@ class ShowRanges(Statement, frozen=True, eq=False):
 
     name: Name
     kind: Lit["TABLE", "INDEX"] = "TABLE"
+    details: bool = False
 
 
 class ShowObjects(Statement, frozen=True, eq=False):

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
+from txndb.ids import Timestamp, make_timestamp
 from txndb.sql import types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.executable import Executable
@@ -18,7 +19,7 @@ from txndb.sql.session.answers import LongAnswer
 from txndb.sql.session.api import Result, column_infos
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.guard import Guard
-from txndb.sql.session.planning.asof import as_of_timestamp
+from txndb.sql.session.planning.asof import as_of_timestamp, leaves_choice, query_timestamp
 from txndb.sql.session.planning.planner import Planner, columns_of, promised_columns
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
@@ -87,7 +88,9 @@ class QueryRunner:
                     hint="Begin the block with BEGIN AS OF SYSTEM TIME.",
                     position=found.plan.as_of.pos,
                 )
-            return await self._as_of(found.plan.as_of, source, params, self._values(found, source, params))
+            return await self._as_of(
+                found.plan.as_of, source, params, self._values(found, source, params), found.plan.relations
+            )
         if not found.read_only and block.read_only:
             alone = block is not self._transactions.current
             if alone and found.kind == "SELECT" and not self._context.reads_only:
@@ -145,13 +148,23 @@ class QueryRunner:
         return node.body.as_of if isinstance(node, ast.Query) and isinstance(node.body, ast.Select) else None
 
     async def _as_of(
-        self, as_of: ast.Expr, source: Source, params: Sequence[object], values: Sequence[Any]
+        self,
+        as_of: ast.Expr,
+        source: Source,
+        params: Sequence[object],
+        values: Sequence[Any],
+        tables: Sequence[int] = (),
     ) -> Result:
         """A query AS OF SYSTEM TIME."""
-        at = as_of_timestamp(self._context.services, self._context.env, as_of, values)
-        block = self._transactions.new_block(read_only=True, at=at)
-        catalog = await block.current_catalog(past=True)
-        past = self._planner.executable(catalog, source, block)
+        services = self._context.services
+        at = await query_timestamp(services, self._context.env, as_of, values, tables)
+        try:
+            block, catalog, past = await self._planned_at(at, source)
+        except SqlError:
+            if not leaves_choice(as_of):
+                raise
+            # What it names is younger than what the replicas here have.
+            block, catalog, past = await self._planned_at(make_timestamp(services.wall_us()), source)
         columns = promised_columns(past, source)
         x = self._context.exec_context(block, catalog, ())
         x.params = past.parameters(self._values(past, source, params))
@@ -164,8 +177,12 @@ class QueryRunner:
         if not isinstance(as_of, ast.Literal):
             raise error
         at = as_of_timestamp(self._context.services, self._context.env, as_of, ())
-        past = self._transactions.new_block(read_only=True, at=at)
-        return self._planner.executable(await past.current_catalog(past=True), source, past)
+        return (await self._planned_at(at, source))[2]
+
+    async def _planned_at(self, at: Timestamp, source: Source) -> tuple[Block, Catalog, Executable]:
+        block = self._transactions.new_block(read_only=True, at=at)
+        catalog = await block.current_catalog(past=True)
+        return block, catalog, self._planner.executable(catalog, source, block)
 
     # --- statements that are prepared, or read in parts
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol
 
 from txndb.errors import FeatureNotSupportedError
@@ -17,6 +17,7 @@ from txndb.sql.exec.sequences import SequenceCache, sequence_functions
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import Host, LockTable
+from txndb.sql.session.cluster import ClusterControl, RangeShape
 from txndb.sql.session.notifications import (
     NO_DATABASE,
     Notification,
@@ -38,9 +39,6 @@ PLAN_TEXT_LIGHT: Final = 1024
 SYNTAX_KEPT: Final = 512
 SYNTAX_TEXT_MAX: Final = 2048
 
-RangeRow = tuple[int, bytes, bytes, int, Sequence[int]]
-"""(range id, start key, end key, leaseholder node, replica nodes)."""
-
 
 class Admin(Protocol):
     """What SQL asks of the cluster beside reads and writes."""
@@ -48,8 +46,15 @@ class Admin(Protocol):
     async def split(self, key: bytes) -> None:
         """Make `key` the start of a range; returns when it is."""
 
-    async def ranges(self, start: bytes, end: bytes) -> list[RangeRow]:
+    async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         """The ranges that overlap [start, end), in key order."""
+
+    async def on_emptied(self, table_id: int, index_id: int) -> None:
+        """Nothing is left of an index that was dropped."""
+
+    @property
+    def control(self) -> ClusterControl:
+        """Zones, settings and nodes."""
 
     @property
     def cluster_name(self) -> str:
@@ -67,6 +72,14 @@ class NoAdmin:
 
     cluster_name = ""
 
+    @property
+    def control(self) -> ClusterControl:
+        """Refused."""
+        raise FeatureNotSupportedError("this server is no node of a cluster")
+
+    async def on_emptied(self, table_id: int, index_id: int) -> None:
+        """It had no ranges."""
+
     async def record(self, statement: int, *, on: bool) -> list[Span]:
         """There is nothing below the statement."""
         return []
@@ -79,7 +92,7 @@ class NoAdmin:
         """Refused."""
         raise FeatureNotSupportedError("this server has no ranges to split")
 
-    async def ranges(self, start: bytes, end: bytes) -> list[RangeRow]:
+    async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         """None known."""
         return []
 
@@ -217,4 +230,4 @@ class SqlServices:
         return found
 
 
-__all__ = ["Admin", "Cache", "Executable", "NoAdmin", "RangeRow", "SqlServices"]
+__all__ = ["Admin", "Cache", "Executable", "NoAdmin", "SqlServices"]

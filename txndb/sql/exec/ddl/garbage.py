@@ -5,6 +5,8 @@ It is not deleted in the transaction that left it, but in chunks afterwards.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import LockTimeoutError, RetryError
 from txndb.sql.catalog.store import garbage_span, parse_garbage_key
@@ -15,10 +17,12 @@ GARBAGE_CHUNK_KEYS = 2000
 WAIT_US = 1_000_000
 
 
-async def collect_garbage(kv: KV, chunks_max: int = 0) -> int:
+async def collect_garbage(
+    kv: KV, chunks_max: int = 0, on_emptied: Callable[[int, int], Awaitable[None]] | None = None
+) -> int:
     """Delete data that no descriptor names, in chunks of a transaction each; returns the number of keys deleted.
 
-    `chunks_max` bounds the work (0: all).
+    `chunks_max` bounds the work (0: all). `on_emptied` is told the table and the index of which nothing is left.
     """
     deleted = chunks = 0
     start, end = garbage_span()
@@ -30,22 +34,25 @@ async def collect_garbage(kv: KV, chunks_max: int = 0) -> int:
         if not found:
             return deleted
         try:
-            deleted += await _collect_chunk(kv, found[0])
+            count = await _collect_chunk(kv, found[0])
+            deleted += count or 0
+            if count is not None and count < GARBAGE_CHUNK_KEYS and on_emptied is not None:
+                await on_emptied(*parse_garbage_key(found[0]))
         except LockTimeoutError:  # it is being filled, by a transaction that may stay open for long
             start = found[0] + b"\0"
         chunks += 1
     return deleted
 
 
-async def _collect_chunk(kv: KV, row_key: bytes) -> int:
+async def _collect_chunk(kv: KV, row_key: bytes) -> int | None:
     """Delete a chunk of what `row_key` names, and the garbage row after the last; how many keys. The row says where the
     next chunk begins: from the start of the index it would read every tombstone left so far."""
 
-    async def delete(txn: Txn) -> int:
+    async def delete(txn: Txn) -> int | None:
         txn.lock_wait_us = WAIT_US
         (row,) = await txn.get([row_key], Lock.EXCLUSIVE)  # an index that is being filled has its row locked
         if row is None:
-            return 0
+            return None
         prefix = index_prefix(*parse_garbage_key(row_key))
         start = row if row.startswith(prefix) else prefix
         keys: list[bytes] = []
@@ -63,4 +70,4 @@ async def _collect_chunk(kv: KV, row_key: bytes) -> int:
     try:
         return await run(kv, delete, attempts_max=1)
     except RetryError:
-        return 0  # no age is kept, so that whoever else wants the row goes first
+        return None  # no age is kept, so that whoever else wants the row goes first

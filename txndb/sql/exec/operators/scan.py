@@ -287,10 +287,11 @@ async def digests(x: ExecContext, spans: Sequence[Span], program: bytes) -> Asyn
 class VirtualScan(Operator):
     """Rows of a virtual table."""
 
-    __slots__ = ("asked", "by_oid", "of_cluster", "rows")
+    __slots__ = ("asked", "by_oid", "fetch", "of_cluster", "rows")
 
     def __init__(self, table: VirtualTable, asked: Bound | None, *, by_oid: bool) -> None:
         self.rows = table.rows
+        self.fetch = table.fetch
         self.of_cluster = table.of_cluster
         self.asked = asked
         self.by_oid = by_oid
@@ -304,6 +305,8 @@ class VirtualScan(Operator):
             value = self.asked.value
         if value is not None:
             x.catalog.note((value if self.by_oid else (info.database_id, PUBLIC_SCHEMA_ID, value),))
+        if self.fetch is not None:
+            return await self.fetch(x.catalog.noting(None))
         if self.of_cluster:
             info.survey = await info.sessions.survey()
         # What else they are made of was noted for the plan.

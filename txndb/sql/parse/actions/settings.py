@@ -102,12 +102,12 @@ def show_authorization(reading: Reading, pos: int) -> ast.ShowParameter:
     return ast.ShowParameter("session_authorization", pos=pos)
 
 
-def show_ranges_table(reading: Reading, pos: int, name: ast.Name) -> ast.ShowRanges:
-    return ast.ShowRanges(name, pos=pos)
+def show_ranges_table(reading: Reading, pos: int, name: ast.Name, details: bool | None) -> ast.ShowRanges:
+    return ast.ShowRanges(name, "TABLE", bool(details), pos=pos)
 
 
-def show_ranges_index(reading: Reading, pos: int, name: ast.Name) -> ast.ShowRanges:
-    return ast.ShowRanges(name, "INDEX", pos=pos)
+def show_ranges_index(reading: Reading, pos: int, name: ast.Name, details: bool | None) -> ast.ShowRanges:
+    return ast.ShowRanges(name, "INDEX", bool(details), pos=pos)
 
 
 def backup(

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any
+from typing import Any, TypeGuard
 
+from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.ids import Timestamp, make_timestamp
+from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql import types
+from txndb.sql.catalog.store import SYSTEM
+from txndb.sql.catalog.virtual import CatalogFunction
 from txndb.sql.parse import ast
 from txndb.sql.session.services import SqlServices
-from txndb.sql.types.core import TIMESTAMPTZ, lookup_type
+from txndb.sql.types.core import INTERVAL, TIMESTAMPTZ, lookup_type
+from txndb.sql.types.datetime.interval import Interval, sort_key
 
 EPOCH_2000_US = 946_684_800_000_000
 
@@ -19,7 +23,12 @@ EPOCH_2000_US = 946_684_800_000_000
 def as_of_timestamp(
     services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Any]
 ) -> Timestamp:
-    """'-10s' (an interval back from now), a timestamp with time zone, or a number of microseconds since 1970."""
+    """'-10s' (an interval back from now), a timestamp with time zone, or a number of microseconds since 1970;
+    or one of the two functions for reads at followers."""
+    if _is_call(node, "follower_read_timestamp", 0):
+        return services.admin.control.follower_timestamp()
+    if (oldest := _oldest_allowed(services, env, node, params)) is not None:
+        return _not_below(oldest, services.admin.control.follower_timestamp(), services)
     value, negative = _constant(node, params), False
     if isinstance(node, ast.Unary) and node.op == "-":
         value, negative = _constant(node.arg, params), True
@@ -40,6 +49,58 @@ def as_of_timestamp(
         return _checked(moved + EPOCH_2000_US, now_us, node)
     stamp = types.parse_text(TIMESTAMPTZ, text, env)
     return _checked(stamp + EPOCH_2000_US, now_us, node)
+
+
+async def query_timestamp(
+    services: SqlServices,
+    env: types.EvalContext,
+    node: ast.Expr,
+    params: Sequence[Any],
+    tables: Sequence[int],
+) -> Timestamp:
+    """The same where it is known which tables are read: `with_max_staleness` takes the newest that replicas here
+    have of these and of the catalogue."""
+    oldest = _oldest_allowed(services, env, node, params)
+    if oldest is None:
+        return as_of_timestamp(services, env, node, params)
+    spans = [(prefix, prefix_end(prefix)) for prefix in (SYSTEM, *map(table_prefix, tables))]
+    return _not_below(oldest, await services.admin.control.newest_nearby(spans), services)
+
+
+def leaves_choice(node: ast.Expr) -> bool:
+    """Whether any later time would do too."""
+    return _is_call(node, "with_max_staleness", 1)
+
+
+def follower_function(services: SqlServices) -> CatalogFunction:
+    """`follower_read_timestamp()` in any other place."""
+
+    def at(_context: object) -> int:
+        return physical_us(services.admin.control.follower_timestamp()) - EPOCH_2000_US
+
+    return CatalogFunction("follower_read_timestamp", (), TIMESTAMPTZ.oid, at)
+
+
+def _not_below(oldest: Timestamp, nearby: Timestamp, services: SqlServices) -> Timestamp:
+    """If leaseholders have to be asked, they may as well tell the present."""
+    return nearby if nearby >= oldest else make_timestamp(services.wall_us())
+
+
+def _is_call(node: ast.Expr, name: str, count: int) -> TypeGuard[ast.FunctionCall]:
+    return isinstance(node, ast.FunctionCall) and node.name == (name,) and len(node.args) == count
+
+
+def _oldest_allowed(
+    services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Any]
+) -> Timestamp | None:
+    """By `with_max_staleness`; None for anything else."""
+    if not _is_call(node, "with_max_staleness", 1):
+        return None
+    value = _constant(node.args[0], params)
+    span = types.parse_text(INTERVAL, value, env) if isinstance(value, str) else value
+    if not isinstance(span, Interval) or sort_key(span) <= 0:
+        raise sql_error("22023", "with_max_staleness needs a positive interval", position=node.pos)
+    return make_timestamp(max(1, services.wall_us() - sort_key(span)))
 
 
 def _checked(at_us: int, now_us: int, node: ast.Expr) -> Timestamp:

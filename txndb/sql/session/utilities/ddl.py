@@ -13,7 +13,7 @@ from txndb.sql.exec.ddl.context import Outcome
 from txndb.sql.exec.ddl.find import find_table
 from txndb.sql.exec.ddl.garbage import collect_garbage
 from txndb.sql.exec.ddl.run import run_ddl
-from txndb.sql.exec.ddl.spans import split_keys
+from txndb.sql.exec.ddl.spans import span_of, split_keys
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
@@ -167,8 +167,15 @@ async def alter(
         catalog = await used.noting_catalog()
         x = session.context.exec_context(used, catalog, p)
         keys = split_keys(catalog, session.context.info, session.services.virtual, node, x)
-    for key in keys:
-        await session.services.admin.split(key)
+        _, start, end = span_of(catalog, session.context.info, node.table, node.kind)
+    admin = session.services.admin
+    if splits(node)[0].undo:
+        await admin.control.loosen(
+            keys or [one.start for one in await admin.ranges(start, end) if one.start >= start]
+        )
+    else:
+        for key in keys:
+            await admin.split(key)
     return Result("ALTER TABLE" if node.kind == "TABLE" else "ALTER INDEX")
 
 
@@ -187,7 +194,7 @@ async def vacuum(session: Session, node: Any, _s: Source, _p: Any, block: Block 
                 if table.column(name) is None:
                     raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
     if vacuum and block is None and may.superuser:
-        await collect_garbage(session.services.kv)
+        await collect_garbage(session.services.kv, on_emptied=session.services.admin.on_emptied)
     return Result("VACUUM" if vacuum else "ANALYZE")
 
 

@@ -9,6 +9,7 @@ from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, words_
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
+from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
 from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.audit import audit_line
@@ -18,7 +19,7 @@ from txndb.sql.session.kinds import runs_alone
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import display_name
-from txndb.sql.session.utilities import backups
+from txndb.sql.session.utilities import backups, cluster
 from txndb.sql.session.utilities.calls import run_routine
 from txndb.sql.session.utilities.constraints import set_constraints
 from txndb.sql.session.utilities.control import (
@@ -45,7 +46,7 @@ from txndb.sql.session.utilities.named import (
     prepare,
 )
 from txndb.sql.session.utilities.settings import alter_settings, reset_setting, set_setting, show_setting
-from txndb.sql.session.utilities.show import RANGES_COLUMNS, objects_columns, show_objects, show_ranges
+from txndb.sql.session.utilities.show import objects_columns, ranges_columns, show_objects, show_ranges
 
 Handler = Callable[[Session, Any, Source, Sequence[object], Block | None], Awaitable[Result]]
 
@@ -99,7 +100,9 @@ class UtilityStatements:
             case BackupStatement():
                 return backups.COLUMNS
             case ast.ShowRanges():
-                return RANGES_COLUMNS
+                return ranges_columns(node)
+            case ShowClusterSetting():
+                return cluster.setting_columns(node)
             case ast.ShowObjects():
                 return objects_columns(node)
             case ast.Execute():
@@ -160,6 +163,10 @@ _HANDLERS: dict[type, Handler] = {
     ast.Discard: discard,
     ast.SetConstraints: set_constraints,
     BackupStatement: backups.run,
+    ConfigureZone: cluster.configure_zone,
+    SetClusterSetting: cluster.set_cluster_setting,
+    ShowClusterSetting: cluster.show_cluster_setting,
+    AlterNode: cluster.alter_node,
     CallProcedure: run_routine,
     Do: run_routine,
     ast.LockTables: lock_tables,

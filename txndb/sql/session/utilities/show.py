@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from txndb.sql.catalog.snapshot import Catalog
@@ -22,6 +23,7 @@ RANGES_COLUMNS = (
     ColumnInfo("leaseholder", INT8_OID),
     ColumnInfo("replicas", TEXT_OID),
 )
+_MARKS = (ColumnInfo("dead", TEXT_OID), ColumnInfo("learning", TEXT_OID), ColumnInfo("missing", INT8_OID))
 
 
 async def show_ranges(
@@ -32,10 +34,30 @@ async def show_ranges(
         catalog = await used.noting_catalog()
     _, start, end = span_of(catalog, session.context.info, node.name, node.kind)
     rows: list[tuple[Any, ...]] = []
-    for range_id, low, high, leader, replicas in await session.services.admin.ranges(start, end):
-        names = "{" + ",".join(str(r) for r in replicas) + "}"
-        rows.append((range_id, key_text(catalog, low), key_text(catalog, high), leader, names))
-    return Result(f"SHOW {len(rows)}", RANGES_COLUMNS, rows)
+    for one in await session.services.admin.ranges(start, end):
+        keys = key_text(catalog, one.start), key_text(catalog, one.end)
+        marks = (_listed(one.dead), _listed(one.learning), one.missing)
+        rows.append(
+            (one.range_id, *keys, one.leaseholder, _listed(one.replicas), *(marks if node.details else ()))
+        )
+        said = [
+            f"{column.name} {mark}"
+            for column, mark in zip(_MARKS, marks, strict=True)
+            if mark not in (0, "{}")
+        ]
+        # No further column, and only numbers in `replicas`: programs read these.
+        if said and not node.details:
+            session.notice("NOTICE", "00000", f"replicas of range {one.range_id}: {', '.join(said)}")
+    return Result(f"SHOW {len(rows)}", ranges_columns(node), rows)
+
+
+def ranges_columns(node: ast.ShowRanges) -> tuple[ColumnInfo, ...]:
+    """The result columns of SHOW RANGES."""
+    return RANGES_COLUMNS + _MARKS if node.details else RANGES_COLUMNS
+
+
+def _listed(nodes: Sequence[int]) -> str:
+    return "{" + ",".join(map(str, nodes)) + "}"
 
 
 def objects_columns(node: ast.ShowObjects) -> tuple[ColumnInfo, ...]:

@@ -1,0 +1,239 @@
+"""A cluster that heals, grows and shrinks, on real processes: `make bench`'s third table."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import math
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import count, pairwise
+from pathlib import Path
+
+from run import replace_between
+
+import txndb
+from txndb.tools.demo import Demo
+from txndb.tools.grow import SPLITS, Holder, is_even
+from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+
+Lines = Iterator[tuple[str, str, str]]
+WINDOW_S = 2.0
+
+
+def sql(node: LocalNode, *statements: str) -> list:
+    with txndb.connect(node.url, autocommit=True) as conn:
+        cursor = [conn.execute(statement) for statement in statements][-1]
+        return cursor.fetchall() if cursor.description else []
+
+
+def until(done: Callable[[], object], bound_s: float = 300.0) -> float:
+    """The seconds it took."""
+    began_s = time.monotonic()
+    while not done():
+        if time.monotonic() - began_s > bound_s:
+            raise TimeoutError
+        time.sleep(0.25)
+    return time.monotonic() - began_s
+
+
+def holders(node: LocalNode) -> list[Holder]:
+    return [
+        Holder(*row) for row in sql(node, f"SELECT {', '.join(Holder._fields)} FROM txndb_internal.nodes")
+    ]
+
+
+def table(node: LocalNode, rows: int, ranges: int) -> None:
+    sql(node, "CREATE TABLE t (k int PRIMARY KEY, v text)")
+    for cut in range(rows // ranges, rows, rows // ranges):
+        sql(node, f"ALTER TABLE t SPLIT AT VALUES ({cut})")
+    sql(node, f"INSERT INTO t SELECT i, md5(i::text) FROM generate_series(1, {rows}) i")
+
+
+@contextmanager
+def committing(node: LocalNode) -> Iterator[list[float]]:
+    """One client updates a row again and again; when each commit was acknowledged."""
+    times: list[float] = []
+    over = threading.Event()
+
+    def work() -> None:
+        with txndb.connect(node.url, autocommit=True) as conn:
+            for number in count():
+                conn.execute("UPDATE t SET v = %s WHERE k = 1", (str(number),))
+                times.append(time.monotonic())
+                if over.wait(0.002):
+                    return
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        until(lambda: times)
+        yield times
+        assert thread.is_alive(), "the client has failed"
+    finally:
+        over.set()
+        thread.join()
+
+
+def longest_gap(times: list[float]) -> float:
+    return max(later - earlier for earlier, later in pairwise(times))
+
+
+def repair(cluster: LocalCluster) -> Lines:
+    first, victim = cluster.nodes[:2]
+    sql(first, "SET CLUSTER SETTING node_dead_after = '5s'", "SET CLUSTER SETTING rebalance = off")
+    table(first, 100_000, 10)
+    cluster.add()
+    victim.kill()
+    taken_s = until(lambda: not holders(first)[victim.info.node - 1].replicas) - 5
+    yield (
+        "a lost node's 100,000 rows in 10 ranges are replaced, after `node_dead_after`",
+        f"{taken_s:.1f} s",
+        "<= 60",
+    )
+
+
+def grow(cluster: LocalCluster) -> Lines:
+    first, lines = cluster.nodes[0], []
+
+    def change(demo: Demo, what: Callable[[], object]) -> tuple[float, float]:
+        """How long it took, and the worst window's transfers as a share of the usual ones before."""
+
+        def window() -> int:
+            before = demo.tally.transfers
+            time.sleep(WINDOW_S)
+            return demo.tally.transfers - before
+
+        usual = statistics.median(window() for _ in range(5))
+        with ThreadPoolExecutor(1) as pool:
+            began_s, work, windows = time.monotonic(), pool.submit(what), []
+            while not work.done():
+                windows.append(window())
+            work.result()
+        return time.monotonic() - began_s, min(*windows, window()) / usual
+
+    def join() -> None:
+        cluster.add(), cluster.add()
+        until(lambda: is_even(holders(first)))
+
+    def leave() -> None:
+        command = [str(Path(sys.executable).with_name("txndb")), "node", "decommission", "--url", first.url]
+        subprocess.run([*command, str(cluster.nodes[1].info.node)], check=True, capture_output=True)
+        cluster.nodes.pop(1).stop()
+
+    def story(demo: Demo) -> None:
+        until(lambda: is_even(holders(first)))
+        taken_s, share = change(demo, join)
+        lines.append(
+            ("3 → 5 nodes under transfers: replicas and leases within ±1", f"{taken_s:.0f} s", "<= 120")
+        )
+        lines.append(("the slowest 2 s meanwhile, of the throughput before", f"{share:.0%}", ">= 50%"))
+        lines.append(
+            ("a node with clients is decommissioned under transfers", f"{change(demo, leave)[0]:.0f} s", "–")
+        )
+
+    demo = Demo(cluster, math.inf, kill=False, story=lambda it: asyncio.to_thread(story, it), splits=SPLITS)
+    result = asyncio.run(demo.run(lambda _: None))
+    assert result.ok, result
+    yield from lines
+    yield "commits left in doubt by that", str(result.ambiguous + result.resolved), "0"
+
+
+def move(cluster: LocalCluster) -> Lines:
+    first = cluster.nodes[0]
+    sql(first, "ALTER RANGE default CONFIGURE ZONE USING range_max_bytes = '2GB'")
+    table(first, 1, 1)
+    with txndb.connect(first.url, autocommit=True) as conn:
+        for low in range(2, 512 * 1024, 8192):
+            rows = [f"{k}\t{os.urandom(512).hex()}\n".encode() for k in range(low, low + 8192)]
+            conn.copy_in("COPY t FROM STDIN", rows)
+    assert len(sql(first, "SHOW RANGES FROM TABLE t")) == 1
+    gateway = cluster.add()
+    with committing(gateway) as times:
+        sql(first, "ALTER NODE 3 DECOMMISSION")
+        taken_s = until(lambda: not holders(first)[2].replicas)
+    yield "a range of 512 MB moves", f"{taken_s:.0f} s", "–"
+    yield "the longest gap between its commits meanwhile", f"{longest_gap(times):.2f} s", "< 1"
+
+
+def processor_s(cluster: LocalCluster) -> float:
+    fields = [
+        Path(f"/proc/{node.info.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes
+    ]
+    return sum(int(one[11]) + int(one[12]) for one in fields) / os.sysconf("SC_CLK_TCK")
+
+
+def idle(cluster: LocalCluster) -> Lines:
+    first = cluster.nodes[0]
+    table(first, 1000, 1000)
+    until(lambda: min(one.leases for one in holders(first)) > 300)
+    time.sleep(75)  # the first round of garbage collection
+    before_s = processor_s(cluster)
+    time.sleep(60)
+    yield (
+        "1,000 idle ranges, all three nodes",
+        f"{(processor_s(cluster) - before_s) / 60:.1%} of a core",
+        "<= 5%",
+    )
+    for node in cluster.nodes:
+        node.kill()
+    began_s = time.monotonic()
+    for node in cluster.nodes:
+        node.spawn()
+    for node in cluster.nodes:
+        node.wait_ready()
+    assert sql(first, "SELECT count(*) FROM t") == [(1000,)]
+    yield (
+        "all three restarted, until each of these ranges has answered",
+        f"{time.monotonic() - began_s:.1f} s",
+        "<= 10",
+    )
+
+
+def failover(cluster: LocalCluster) -> Lines:
+    table(cluster.nodes[0], 1, 1)
+    gaps = []
+    for _ in range(20):
+        leader = sql(cluster.nodes[0], "SHOW RANGES FROM TABLE t")[0][3]
+        victim, gateway, _ = sorted(cluster.nodes, key=lambda node: node.info.node != leader)
+        with committing(gateway) as times:
+            victim.kill()
+            until(lambda enough=len(times) + 10: len(times) > enough)
+        gaps.append(longest_gap(times))
+        cluster.restart(victim)
+    yield "leader killed with SIGKILL: the longest gap of 20", f"{max(gaps):.2f} s", "<= 1.5"
+
+
+def main() -> None:
+    """Parse the options, measure, print."""
+    measures = {one.__name__: one for one in (repair, grow, move, idle, failover)}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=measures, default=list(measures))
+    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
+    options = parser.parse_args()
+    lines = [
+        f"{os.cpu_count()} cores, clients on the same machine.",
+        "",
+        "| | measured | floor |",
+        "|---|---|---|",
+    ]
+    for name in options.only:
+        with tempfile.TemporaryDirectory() as directory, LocalCluster(Path(directory), 3) as cluster:
+            wait_replicated(cluster.nodes)
+            for line in measures[name](cluster):
+                lines.append(f"| {' | '.join(line)} |")
+                print(lines[-1], flush=True)
+    if options.write is not None:
+        replace_between(options.write, "placement", "\n".join(lines) + "\n")
+
+
+if __name__ == "__main__":
+    main()

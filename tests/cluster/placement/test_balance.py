@@ -1,0 +1,96 @@
+"""Replicas, leases and load spread, and then stay (G11)."""
+
+from random import Random
+
+import pytest
+
+from tests.cluster.placement.placeworld import ROWS, PlaceWorld
+from txndb.cluster.placement.choice import View, choose_change, choose_leader
+from txndb.cluster.policy import Zone
+from txndb.ranges import api
+from txndb.ranges.meter import Meter
+
+
+def test_new_nodes_get_their_share_and_then_nothing_moves():
+    world = PlaceWorld(5, 10)
+    world.until(lambda: [len(node.store.slots) for node in world.running()] == [6] * 5)
+    world.wait(20)
+    before = world.ranges(), [node.store.elections_won for node in world.running()]
+    world.wait(15)
+    assert (world.ranges(), [node.store.elections_won for node in world.running()]) == before
+    assert set(world.leases()) <= {1, 2, 3}
+    world.must_be_sound()
+
+
+def test_a_range_outlives_a_site():
+    world = PlaceWorld(5, 2, localities=("site=a", "site=a", "site=a", "site=b", "site=c"))
+    world.until(lambda: all(nodes[1:] == [4, 5] for nodes in world.holders()))
+    world.must_be_sound()
+    for host in world.hosts[:3]:
+        host.kill()
+    assert world.at(4, "UPDATE t SET v = '' WHERE k IN (1, 99) RETURNING k") == [(1,), (99,)]
+
+
+def test_a_busy_range_splits_where_its_load_halves_and_merges_when_it_is_over(monkeypatch):
+    monkeypatch.setattr("txndb.cluster.placement.cutter.SAMPLING_S", 2.0)
+    world, rng = PlaceWorld(range_split_load=50, range_merge_after=2_000_000), Random(1)
+    world.until(
+        lambda: world.sql(f"SELECT v FROM t WHERE k = {rng.randrange(60, ROWS)}") and world.ranges()[1:],
+        1,
+        0.001,
+    )
+    assert 72 < int(world.sql("SHOW RANGES FROM TABLE t")[1][1].rpartition("/")[2]) < 88
+    world.until(lambda: len(world.ranges()) == 1)
+    world.must_be_sound()
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [lambda i: [7], lambda i: [i], lambda i: [i * 37 % 100, i * 91 % 100]],
+    ids=["one", "ascending", "pairs"],
+)
+def test_load_that_no_cut_halves(keys):
+    meter = Meter(0)
+    meter.begin_sampling()
+    for number in range(5000):
+        meter.requests += 1
+        meter.sample(api.SnapshotGet(1, [b"%05d" % key for key in keys(number)]))
+    assert meter.cut() is None
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_choices_come_to_an_end(seed):
+    rng = Random(seed)
+    nodes = [View(n, (f"site={n % 3}",), live=True, takes=True) for n in range(1, rng.randint(4, 9))]
+    ranges = [
+        (rng.sample(nodes, rng.randint(1, len(nodes))), rng.choice((0, 0, 10, 300, 2000))) for _ in range(20)
+    ]
+
+    def step(voters, load):
+        """The first voter leads."""
+        for node in nodes:
+            led = [its for holders, its in ranges if holders[0] is node]
+            node.replicas, node.leases, node.load = (
+                sum(node in holders for holders, _ in ranges),
+                len(led),
+                sum(led),
+            )
+        if change := choose_change(voters, [n for n in nodes if n not in voters], Zone(), balance=True):
+            voters[:] = [n for n in voters if n.node != change.remove] + [
+                n for n in nodes if n.node == change.add
+            ]
+        elif heir := choose_leader(voters[0], voters[1:], Zone(), load, balance=True):
+            voters.sort(key=lambda node: node is not heir)
+        return bool(change or heir)
+
+    assert any(not sum(step(*one) for one in ranges) for _ in range(30))
+    assert all(len({node.locality for node in voters}) == len(voters) == 3 for voters, _ in ranges)
+
+
+def test_a_busy_node_sheds_a_lease_though_counts_are_even():
+    busy, idle = (View(n, live=True, takes=True, leases=2, load=load) for n, load in ((1, 2000), (2, 0)))
+    assert [choose_leader(busy, [idle], Zone(), load, balance=True) for load in (0, 1000, 2000)] == [
+        None,
+        idle,
+        None,
+    ]

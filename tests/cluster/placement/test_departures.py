@@ -1,0 +1,64 @@
+"""Draining and decommissioning (G12)."""
+
+import pytest
+
+from tests.cluster.placement.placeworld import PlaceWorld
+
+
+def members(world):
+    return [sorted(node.membership.members) for node in world.running()]
+
+
+def test_a_drained_node_leads_nothing_until_it_is_restarted():
+    world = PlaceWorld(3, 6)
+    world.sql("ALTER NODE 1 DRAIN")
+    world.until(lambda: world.leases() == [0, 3, 3], 3)
+    world.wait(12)
+    assert world.leases() == [0, 3, 3]
+    world.restart(1)
+    world.until(lambda: world.leases() == [2, 2, 2])
+
+
+def test_a_transaction_keeps_its_locks_while_their_node_leaves():
+    world = PlaceWorld(4, 2)
+    world.session = world.connect(2)
+    world.sql("BEGIN", "UPDATE t SET v = 'kept' WHERE k IN (1, 99)")
+    world.at(1, "ALTER NODE 1 DECOMMISSION")
+    world.until(lambda: members(world) == [[2, 3, 4]] * 3)
+    assert world.sql("COMMIT", "SELECT count(*) FROM t WHERE v = 'kept'") == [(2,)]
+    assert world.refusal("ALTER NODE 1 RECOMMISSION") == ("55000", "node 1 is decommissioned")
+    world.must_be_sound()
+
+
+def test_too_few_are_never_left_and_a_node_can_be_called_back():
+    world = PlaceWorld(4, 2)
+    world.sql("ALTER NODE 3 DECOMMISSION", "ALTER NODE 3 DECOMMISSION")
+    code, message = world.refusal("ALTER NODE 2 DECOMMISSION")
+    assert code == "55000" and "num_replicas = 3" in message
+    world.sql("ALTER NODE 3 RECOMMISSION")
+    world.wait(6)
+    assert members(world) == [[1, 2, 3, 4]] * 4 and world.node(3).store.slots
+
+
+@pytest.mark.parametrize("absence", ["down", "cut off"])
+def test_who_was_decommissioned_in_its_absence_is_refused(absence):
+    world = PlaceWorld(4)
+    world.hosts[2].kill() if absence == "down" else world.isolate(3)
+    world.sql("ALTER NODE 3 DECOMMISSION")
+    world.until(lambda: 3 not in world.node(2).membership.members)
+    world.restart(2)
+    world.hosts[2].start() if absence == "down" else world.rejoin(3)
+    world.until(lambda: not world.hosts[2].alive)
+    assert world.told("n3 this node is decommissioned") and members(world) == [[1, 2, 4]] * 3
+
+
+def test_T1_the_clock_bound_is_raised_without_a_decommissioned_node():
+    world = PlaceWorld(4, spare=1)
+    world.hosts[3].kill()
+    world.hosts[4].move()
+    world.hosts[4].start()
+    world.wait(4)
+    assert not world.hosts[4].ready
+    world.sql("ALTER NODE 4 DECOMMISSION")
+    world.until(lambda: world.hosts[4].ready)
+    assert world.node(1).clock.error_bound_us > 0

@@ -1,0 +1,91 @@
+"""Merges, and deaths in the middle of them (R2, G14)."""
+
+import pytest
+
+from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.cluster.options import RaftOptions
+from txndb.cluster.placement.merger import Merger
+from txndb.encoding.keys import META, META_END
+from txndb.ranges import api
+from txndb.ranges.leaseholder import NEWEST
+from txndb.sim.options import SHORT_LOGS
+from txndb.storage import mvcc
+
+
+def before_the_merge(monkeypatch, do):
+    """Once, when the right is frozen everywhere."""
+    insist, due = Merger._insist, [do]
+
+    async def insisting(self, key, request):
+        if isinstance(request, api.Merge) and due:
+            due.pop()()
+        return await insist(self, key, request)
+
+    monkeypatch.setattr(Merger, "_insist", insisting)
+    return lambda: not due
+
+
+def test_only_borders_that_nobody_wants_go_wherever_the_replicas_are():
+    world = PlaceWorld(5, 4, range_merge_after=1_000_000)
+    world.wait(6)
+    assert len(world.ranges()) == 4 and world.holders()[1:] != world.holders()[:-1]
+    world.sql("ALTER TABLE t UNSPLIT ALL", "ALTER TABLE t SPLIT AT VALUES (50)")
+    world.until(lambda: len(world.ranges()) == 2)
+    world.wait(3)
+    world.must_be_sound()
+    assert [row[1] for row in world.sql("SHOW RANGES FROM TABLE t")] == [None, "/t/t_pkey/50"]
+    engine = world.node(world.holders()[0][0]).engine
+    assert len(mvcc.scan(engine, META, META_END, NEWEST, limit=9, bytes_max=9999).rows) == 2
+
+
+def test_G14_a_frozen_range_thaws_when_its_leader_dies(monkeypatch):
+    world = PlaceWorld(3, 2, range_merge_after=1_000_000)
+    frozen = before_the_merge(monkeypatch, lambda: world.isolate(1))
+    world.sql("ALTER TABLE t UNSPLIT AT VALUES (50)")
+    world.until(frozen)
+    world.hosts[0].kill()
+    assert world.at(2, "UPDATE t SET v = '' WHERE k = 99 RETURNING k") == [(99,)]
+    assert len(world.node(2).store.descriptors()) == 2
+    world.rejoin(1)
+    world.restart(1)
+    world.must_be_sound()
+
+
+@pytest.mark.parametrize("again", [False, True], ids=["merged", "split again"])
+@pytest.mark.parametrize("raft", [RaftOptions(), RaftOptions(**SHORT_LOGS)], ids=["log", "snapshot"])
+def test_G14_a_node_misses_the_merge(monkeypatch, raft, again):
+    world = PlaceWorld(3, 2, raft=raft, range_merge_after=1_000_000)
+    before_the_merge(monkeypatch, lambda: world.isolate(3))
+    world.sql("ALTER TABLE t UNSPLIT ALL")
+    world.until(lambda: len(world.ranges()) == 1)
+    frozen = world.node(3).store.descriptor_of(2)
+    world.sql(*["ALTER TABLE t SPLIT AT VALUES (50)"] * again, "UPDATE t SET v = 'new'")
+    assert not world.ranges()[0].precedes(frozen)  # which would thaw it
+    world.wait(4)
+    world.rejoin(3)
+    world.must_be_sound()
+    assert 2 not in world.node(3).store.slots
+
+
+@pytest.mark.parametrize("after_us", [0, 500, 1_000, 2_000, 4_000, 12_000])
+def test_P3_all_lose_power_around_a_merge(monkeypatch, after_us):
+    world = PlaceWorld(3, 2, range_merge_after=1)
+    frozen = before_the_merge(monkeypatch, lambda: None)
+    world.sql("ALTER TABLE t UNSPLIT ALL")
+    world.until(frozen, step_s=0.0002)
+    world.loop.run_until_us(world.loop.now_us + after_us)
+    for host in world.hosts:
+        host.power_off()
+        host.start()
+    world.until(lambda: len(world.running()) == 3 and len(world.ranges()) == 1)
+    world.must_be_sound()
+
+
+def test_K1_nothing_is_merged_under_a_lock():
+    world = PlaceWorld(3, 2, range_merge_after=1_000_000)
+    world.sql("BEGIN", "UPDATE t SET v = '' WHERE k = 1")
+    world.at(2, "ALTER TABLE t UNSPLIT ALL")
+    world.wait(4)
+    assert len(world.ranges()) == 2 and world.at(2, "SELECT k FROM t WHERE k = 99") == [(99,)]
+    world.sql("COMMIT")
+    world.until(lambda: len(world.ranges()) == 1)

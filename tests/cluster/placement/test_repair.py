@@ -1,0 +1,75 @@
+"""Nodes that fall silent, die, and come back (G5, G10, G11)."""
+
+from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
+from txndb.sim.nemesis import both
+
+
+def test_G10_a_dead_node_is_replaced_and_cleans_up_when_it_comes_back():
+    world = PlaceWorld(4, 3, rebalance=False)
+    world.wait(4)  # asleep
+    world.hosts[2].kill()
+    world.wait(2.5)
+    assert world.holders() == [[1, 2, 3]] * 3
+    world.until(lambda: world.holders() == [[1, 2, 4]] * 3, 4)
+    world.restart(3)
+    world.must_be_sound()
+    world.wait(0.5)
+    assert not world.node(3).store.slots and len(world.node(3).store.log.tombstones()) == 3
+    assert not list(world.node(3).engine.iterate(*data_span(KEY_MIN, KEY_MAX)))
+
+
+def test_G10_a_sleeping_leader_that_only_falls_silent_is_replaced():
+    world = PlaceWorld(4, 2, rebalance=False)
+    world.wait(4)
+    world.pause(1)
+    world.until(
+        lambda: [sorted(one.sure_nodes()) for one in world.node(2).store.descriptors()] == [[2, 3, 4]] * 2
+    )
+    world.resume(1)
+    world.must_be_sound()
+
+
+def test_G10_G5_one_broken_link_costs_no_replica():
+    world = PlaceWorld(5, rebalance=False)
+    world.network.block(both(1, 3))
+    world.wait(10)
+    assert world.holders() == [[1, 2, 3]] and world.node(3).store.descriptors()
+
+
+def test_what_cannot_be_repaired_is_shown_until_a_node_joins():
+    world = PlaceWorld(3, spare=1)
+    world.hosts[2].kill()
+    world.wait(6)
+    assert world.sql("SHOW RANGES FROM TABLE t WITH DETAILS") == [
+        (1, None, None, 1, "{1,2,3}", "{3}", "{}", 1)
+    ]
+    assert world.sql(
+        "SELECT node_id, liveness, state, missing, l.term > 0 FROM txndb_internal.nodes "
+        "JOIN txndb_internal.replicas USING (node_id) JOIN txndb_internal.ranges USING (range_id) "
+        "LEFT JOIN txndb_internal.leases l USING (range_id, node_id) "
+        "WHERE node_id = ANY (dead) OR node_id = leaseholder ORDER BY 1"
+    ) == [(1, "live", "live", 1, True), (3, "dead", "dead", 1, None)]
+    world.join(4)
+    world.until(lambda: world.holders() == [[1, 2, 4]], 3)
+
+
+def test_G11_the_range_with_the_fewest_live_voters_is_first():
+    world = PlaceWorld(5, spare=1, rebalance=False)
+    world.sql("CREATE TABLE u (k int)", "ALTER TABLE u CONFIGURE ZONE USING num_replicas = 5")
+    world.until(lambda: [len(nodes) for nodes in world.holders()] == [5, 5, 3])
+    world.join(6)
+    last = world.ranges()[-1]
+    world.hosts[max(last.nodes()) - 1].kill()
+    mover = world.node(1).placement.mover
+    world.until(lambda: mover.queue, step_s=0.01)
+    assert next(iter(mover.changing)) == last.range_id
+
+
+def test_ranges_sleep_while_a_node_is_away_and_catch_it_up_afterwards():
+    world = PlaceWorld(3, 4)
+    world.hosts[2].kill()
+    world.sql("UPDATE t SET v = 'new'")
+    world.until(lambda: all(slot.replica.raft.quiesced for slot in world.node(2).store.slots.values()))
+    world.restart(3)
+    world.must_be_sound()

@@ -1,0 +1,96 @@
+"""Snapshots of many pieces: written in place, at a rate, going on where they broke (G8, G9)."""
+
+import pytest
+
+from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.cluster.options import RaftOptions
+from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
+from txndb.sim.options import SHORT_LOGS
+
+RATE = 5_000
+
+
+@pytest.fixture(autouse=True)
+def small_pieces(monkeypatch):
+    monkeypatch.setattr("txndb.cluster.replicas.snapshots.CHUNK_BYTES", 300)
+    monkeypatch.setattr("txndb.cluster.replicas.receiving.GATHERED_BYTES_MAX", 0)
+
+
+def half_way(world, number):
+    receiver = world.node(number).placement.receiver
+    world.until(lambda: receiver.arrival and receiver.arrival.incoming.chunk_count > 18, step_s=0.001)
+    assert not receiver.arrival.incoming.pairs and stored(world, number)
+    return receiver.arrival.incoming
+
+
+def stored(world, number):
+    return len(list(world.node(number).engine.iterate(*data_span(KEY_MIN, KEY_MAX))))
+
+
+def moving(**options):
+    world = PlaceWorld(4, snapshot_rate=RATE, node_dead_after=60_000_000, **options)
+    world.node(1).placement.sender.sent_bytes = 0
+    world.sql("ALTER RANGE default CONFIGURE ZONE USING num_replicas = 4")
+    return world
+
+
+def test_a_broken_stream_goes_on_and_commits_do_meanwhile():
+    world = moving()
+    began_us, incoming = world.loop.now_us, half_way(world, 4)
+    assert incoming.size_bytes < 1.2 * RATE * (world.loop.now_us - began_us) / 1e6
+    assert world.sql("UPDATE t SET v = 'new'", "SHOW RANGES FROM TABLE t WITH DETAILS")[0][-3:] == (
+        "{}",
+        "{4}",
+        1,
+    )
+    assert world.sql("SELECT node_id, queue FROM txndb_internal.queues") == [
+        (1, "replicate"),
+        (1, "snapshot"),
+        (4, "snapshot"),
+    ]
+    world.isolate(4)
+    world.wait(1)
+    world.rejoin(4)
+    world.must_be_sound()
+    sender = world.node(1).placement.sender
+    assert world.holders() == [[1, 2, 3, 4]]
+    assert sender.resumed_count == 1 and sender.sent_bytes < 1.2 * incoming.size_bytes
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["sender", "receiver"])
+def test_after_a_crash_it_begins_anew(number):
+    world = moving()
+    half_way(world, 4)
+    world.hosts[number - 1].power_off()
+    world.restart(number)
+    world.until(lambda: world.holders() == [[1, 2, 3, 4]])
+    world.must_be_sound()
+
+
+def test_pieces_of_a_move_that_is_called_off_are_deleted():
+    world = moving()
+    half_way(world, 4)
+    world.sql("ALTER RANGE default CONFIGURE ZONE DISCARD")
+    world.until(lambda: not stored(world, 4) and not world.node(4).store.slots, 3)
+
+
+def test_a_hollow_voter_restarts_and_helps_to_elect():
+    world = PlaceWorld(raft=RaftOptions(**SHORT_LOGS), snapshot_rate=RATE)
+    world.isolate(3)
+    world.sql(*["UPDATE t SET v = v"] * 2)
+    world.wait(4)
+    world.rejoin(3)
+    half_way(world, 3)
+    world.hosts[0].kill()
+    world.restart(3)
+    world.must_be_sound()
+
+
+def test_writes_are_slowed_down_before_they_outrun_it(monkeypatch):
+    world = moving(raft=RaftOptions(keep_bytes=20_000, compact_every_us=100_000, truncate_entries_min=1))
+    incoming = half_way(world, 4)
+    monkeypatch.setattr(world.network, "delay_us", lambda *link: 100_000 if 4 in link else 100)
+    world.until(
+        lambda: world.sql("UPDATE t SET v = v WHERE k = 1") or len(world.holders()[0]) == 4, 0.3, 0.001
+    )
+    assert world.node(1).placement.sender.sent_bytes < 1.2 * incoming.size_bytes

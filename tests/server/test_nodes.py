@@ -1,0 +1,99 @@
+"""`txndb node` against real processes."""
+
+import asyncio
+import json
+import shutil
+
+import pytest
+from click.testing import CliRunner
+
+import txndb
+from txndb.errors import CorruptionError, StoreError
+from txndb.server.body import ServerBody
+from txndb.server.disk.datadir import DataDir
+from txndb.server.embedded import NoPeers
+from txndb.server.timesource import make_time_source
+from txndb.shell.cli import main
+from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
+
+
+def node(*arguments, code=0):
+    result = CliRunner().invoke(main, ["node", *map(str, arguments)], catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with LocalCluster(tmp_path, 3) as made:
+        made.nodes.sort(key=lambda one: one.info.node)
+        wait_replicated(made.nodes)
+        with txndb.connect(made.nodes[0].url, autocommit=True) as conn:
+            conn.execute("CREATE TABLE t (k int PRIMARY KEY, v int DEFAULT 0)")
+            conn.execute("ALTER TABLE t SPLIT AT VALUES (50)")
+            conn.execute("INSERT INTO t SELECT generate_series(1, 100)")
+        yield made
+
+
+def updated(gateway):
+    with txndb.connect(gateway.url, autocommit=True) as conn:
+        return conn.execute("UPDATE t SET v = v + 1").rowcount
+
+
+@pytest.mark.process
+def test_a_machine_is_replaced_at_its_address_and_another_leaves(cluster):
+    first, second, third = cluster.nodes
+    assert "would number 2" in node("decommission", 3, "--url", first.url, code=1)
+    third.kill()
+    shutil.rmtree(third.directory)
+    new = cluster.nodes[2] = LocalNode(3, third.directory, (), rpc=third.info.rpc)
+    cluster.restart(new)
+    assert node("drain", 1, "--url", new.url) == "node 1 is drained\n"
+    assert node("recommission", 1, "--url", new.url) == "node 1 is active\n"
+    node("decommission", 3, "--no-wait", "--url", first.url)
+    cluster.add()
+    assert node("decommission", 1, "--url", first.url) == "node 1 is stopping\n"
+    assert node("decommission", 3, "--url", second.url) == "node 3 is decommissioned\n"
+    assert first.process.wait(30) == 0 and first.stop() == 0
+    listed = json.loads(node("ls", "--json", "--url", new.url))
+    assert [one["replicas"] for one in listed] == [0, 2, 0, 2, 2]
+    assert "decommissioned" in node("ls", "--url", new.url).splitlines()[3]
+    assert updated(new) == 100
+    refusals = [line for line in new.log_path.read_text().splitlines() if "not node 3" in line]
+    assert len(refusals) <= 5  # of each member, itself included
+    with pytest.raises(StoreError, match="node 1 is decommissioned"):
+        cluster.restart(first)
+
+
+@pytest.mark.process
+def test_G13_the_last_node_is_recovered_and_the_lost_ones_stay_out(cluster):
+    first, second, _ = cluster.nodes
+    recover = ("recover", "--data", first.directory / "data", "--lost")
+    assert "in use by another node" in node(*recover, "2,3", code=1)
+    for one in cluster.nodes:
+        one.kill()
+    assert "this is node 1" in node(*recover, "1,2", code=1)
+    assert "nothing to recover" in node(*recover, "2", "--yes")
+    told = node(*recover, "2,3")
+    assert told.count("may be missing") == 2 and "Nothing was changed" in told
+    assert "Ranges recovered: 2" in node(*recover, "2,3", "--yes")
+    assert "nothing to recover" in node(*recover, "2,3", "--yes")
+    cluster.restart(first)
+    with pytest.raises(StoreError, match="node 2 is decommissioned"):
+        cluster.restart(second)
+    wait_replicated([first, new := cluster.add()])
+    assert updated(new) == 100
+
+
+def test_a_node_that_met_damage_does_not_start_again(tmp_path):
+    async def meet_damage():
+        body = ServerBody(data, make_time_source("auto"), NoPeers(), fatal=lambda error: None)
+        body.has_peers = lambda: True
+        body.fatal(CorruptionError("a block is damaged"))
+        await body.close()
+
+    data = DataDir.open(tmp_path)
+    asyncio.run(meet_damage())
+    data.close()
+    with pytest.raises(StoreError, match="quarantined: a block is damaged"):
+        DataDir.open(tmp_path)

@@ -1,0 +1,25 @@
+"""Searches that pass another transaction's locks."""
+
+from tests.cluster.leaseworld import LeaseWorld
+from txndb.ranges import api
+from txndb.ranges.leaseholder import Leaseholder
+
+
+def test_a_writer_whose_commit_was_acknowledged_is_not_passed(monkeypatch):
+    """Its rows lie in a prepare record until they are resolved. Beside it is one that may be passed."""
+    world, handle = LeaseWorld(started=1), Leaseholder.handle
+    session, other = world.connect(1), world.connect(1)
+    world.execute(session, "CREATE TABLE t (k int PRIMARY KEY)", "ALTER TABLE t SPLIT AT VALUES (5)")
+
+    def unresolving(self, request, who):
+        return self._not_leading() if type(request) is api.Resolve else handle(self, request, who)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(Leaseholder, "handle", unresolving)
+        world.execute(session, "INSERT INTO t VALUES (1), (9)")
+        world.execute(other, "BEGIN", "INSERT INTO t VALUES (7)")
+        world.execute(session, "BEGIN")
+        search = world.start(session.execute("SELECT k FROM t WHERE k + 0 = 9 FOR UPDATE"))
+        world.wait(0.1)
+    world.execute(other, "COMMIT")
+    assert world.finish(search).rows == [(9,)]

@@ -1,0 +1,121 @@
+"""What SQL's statements about the cluster do (`txndb.sql.session.cluster.ClusterControl`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.cluster.nearby import NearbyReads
+from txndb.cluster.placement.keeper import must_be_upgraded
+from txndb.cluster.placement.placement import Placement
+from txndb.cluster.placement.tables import shape_of
+from txndb.cluster.placement.values import SETTINGS, ZONE_OPTIONS, kind_of, read_value
+from txndb.cluster.policy import Policy, Settings, TableZone, Zone, meets
+from txndb.cluster.role import NodeRole
+from txndb.errors import sql_error
+from txndb.ids import NodeId, Timestamp
+from txndb.ranges import api
+from txndb.ranges.descriptor import node_of
+from txndb.sql.session.cluster import RangeShape
+
+
+class Control:
+    """One node's."""
+
+    def __init__(self, node: NodeRole, placement: Placement, nearby: NearbyReads) -> None:
+        self._node = node
+        self._placement = placement
+        self._nearby = nearby
+
+    def settings(self, name: str = "") -> list[tuple[str, str]]:
+        kinds = {name: kind_of(SETTINGS, name)} if name else SETTINGS
+        return [(one, kind.show(getattr(self._node.policy.settings, one))) for one, kind in kinds.items()]
+
+    async def set_setting(self, name: str, text: str | None) -> None:
+        kind_of(SETTINGS, name)
+        given = {name: getattr(Settings(), name) if text is None else read_value(SETTINGS, name, text)}
+        await self._placement.keeper.change(
+            lambda policy: replace(policy, settings=replace(policy.settings, **given))
+        )
+
+    async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
+        options = options or dict.fromkeys(ZONE_OPTIONS)
+        given: dict[str, Any] = {}
+        for name, text in options.items():
+            kind_of(ZONE_OPTIONS, name)
+            given[name] = getattr(Zone(), name) if text is None else read_value(ZONE_OPTIONS, name, text)
+        self._must_be_met(Zone(**given))
+
+        def change(policy: Policy) -> Policy:
+            if not table_id:
+                return _checked(replace(policy, default=replace(policy.default, **given)))
+            tables = dict(policy.tables)
+            before = tables.pop(table_id, TableZone(Zone(), ()))
+            own = tuple(sorted(name for name in {*before.own, *options} if options.get(name, "") is not None))
+            if own:
+                tables[table_id] = TableZone(replace(before.zone, **given), own)
+            return _checked(replace(policy, tables=tables))
+
+        await self._placement.keeper.change(change)
+        zone = self._node.policy.zone_of(table_id)
+        count = sum(map(zone.admits, self._localities()))
+        short = count < zone.num_replicas and any(
+            options.get(name) for name in ("num_replicas", "constraints")
+        )
+        return (
+            f"the cluster has nodes for only {count} of the zone's {zone.num_replicas} replicas"
+            if short
+            else ""
+        )
+
+    def _localities(self) -> list[tuple[str, ...]]:
+        return [view.locality for view in self._placement.roster.views().values() if not view.leaving]
+
+    def _must_be_met(self, zone: Zone) -> None:
+        """A slip of the pen must not pass for a rule that is kept."""
+        for demands in (*(demands for demands, _ in zone.constraints), *zone.lease_preferences):
+            if not any(meets(locality, demands) for locality in self._localities()):
+                hint = "See txndb_internal.nodes, and --locality."
+                raise sql_error("22023", f'no node\'s locality matches "{",".join(demands)}"', hint=hint)
+
+    async def alter_node(self, node: int, action: str) -> None:
+        departures = self._placement.departures
+        actions = {
+            "drain": departures.drain,
+            "decommission": departures.decommission,
+            "recommission": departures.recommission,
+        }
+        await actions[action](NodeId(node))
+
+    async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
+        sender, views, found = self._node.sender, self._placement.roster.views(), []
+        while start < end:
+            told = await sender.describe(start, sender.deadline_us())
+            found.append(shape_of(told.descriptor, node_of(told.leaseholder), self._node.policy, views))
+            start = told.descriptor.end
+        return found
+
+    async def loosen(self, keys: Sequence[bytes]) -> None:
+        must_be_upgraded(self._node)
+        sender = self._node.sender
+        for key in keys:
+            deadline_us = sender.deadline_us()
+            while isinstance(await sender.send(key, api.SetBorder(key, True), deadline_us), api.Moved):
+                continue
+
+    def follower_timestamp(self) -> Timestamp:
+        return self._nearby.follower_timestamp()
+
+    async def newest_nearby(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
+        return await self._nearby.newest(spans)
+
+
+def _checked(policy: Policy) -> Policy:
+    for zone in map(policy.zone_of, (0, *policy.tables)):
+        if (count := sum(count for _, count in zone.constraints)) > zone.num_replicas:
+            raise sql_error(
+                "22023", f"constraints would name {count} replicas where num_replicas is {zone.num_replicas}"
+            )
+    return policy

@@ -1,0 +1,188 @@
+"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues and zones as tables that join in SQL."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final
+
+from txndb.cluster.placement.choice import View, views_of
+from txndb.cluster.placement.inventory import Held, Inventory, ranges_of, take_stock
+from txndb.cluster.placement.roster import Roster
+from txndb.cluster.placement.values import ZONE_OPTIONS
+from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.role import NodeRole
+from txndb.ids import NodeId, RangeId, ReplicaId, physical_us
+from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
+from txndb.sql.exec.ddl.spans import key_text
+from txndb.sql.session.cluster import RangeShape
+from txndb.sql.session.planning.asof import EPOCH_2000_US
+from txndb.sql.types.core import lookup_type
+
+Rows = list[tuple[Any, ...]]
+_COLUMNS: Final = {
+    "nodes": "node_id address:text locality:text liveness:text membership:text replicas leases load is_gateway:bool",
+    "ranges": "range_id start_key:text end_key:text generation leaseholder replicas:_int8 dead:_int8 learning:_int8 "
+    "missing size_bytes mergeable:bool",
+    "replicas": "range_id node_id replica_id role:text state:text applied_index closed_at:timestamptz",
+    "leases": "range_id node_id term load asleep:bool",
+    "queues": "node_id queue:text range_id running:bool detail:text",
+    "zones": "table_id:oid table_name:text num_replicas constraints:text lease_preferences:text range_max_bytes",
+}
+"""Those without a type are numbers."""
+
+
+def shape_of(
+    one: RangeDescriptor, leader: NodeId, policy: Policy, views: Mapping[NodeId, View]
+) -> RangeShape:
+    """A replica is missing where there is a node that could have it."""
+    voters = one.sure_nodes()
+    dead = [view.node for view in views_of(voters, views) if view.dead]
+    learning = [node for node in map(node_of, one.config.members) if node not in voters]
+    wanted = min(policy.zone_at(one.start).num_replicas, sum(not view.leaving for view in views.values()))
+    missing = max(0, wanted - len(voters) + len(dead))
+    return RangeShape(one.range_id, one.start, one.end, leader, voters, dead, learning, missing)
+
+
+class InternalTables:
+    """Each scan asks all nodes anew; one that does not answer is left out."""
+
+    def __init__(self, node: NodeRole, roster: Roster) -> None:
+        self._node = node
+        self._roster = roster
+
+    def tables(self) -> list[VirtualTable]:
+        """To be registered."""
+        made: dict[str, Callable[[Catalog], Awaitable[Rows]]] = {
+            "nodes": self._nodes,
+            "ranges": self._ranges,
+            "replicas": self._replicas,
+            "leases": self._leases,
+            "queues": self._queues,
+            "zones": self._zones,
+        }
+        return [
+            VirtualTable(
+                name, INTERNAL, tuple(map(_column, _COLUMNS[name].split())), lambda *_: (), fetch=fetch
+            )
+            for name, fetch in made.items()
+        ]
+
+    async def _stock(self) -> tuple[list[Inventory], list[RangeDescriptor], dict[RangeId, Held]]:
+        """With the ranges, and the latest leader of each."""
+        stock = await take_stock(self._node)
+        ranges = ranges_of(stock, self._node.sender.cache.descriptors())
+        leaders = sorted((one for part in stock for one in part.held if one.leads), key=lambda one: one.term)
+        present = {one.range_id for one in ranges}
+        return stock, ranges, {one.range_id: one for one in leaders if one.range_id in present}
+
+    async def _nodes(self, catalog: Catalog) -> Rows:
+        _, ranges, leaders = await self._stock()
+        replicas = Counter(node_of(member) for one in ranges for member in one.config.members)
+        leases = Counter(node_of(one.replica) for one in leaders.values())
+        members, policy = {member.node: member for member in self._node.all_members()}, self._node.policy
+        rows: Rows = []
+        for one, view in sorted(self._roster.views().items()):
+            member, stage = members.get(one), policy.stage(one)
+            drained = (
+                member is not None and policy.drained.get(one) == member.incarnation and stage is Stage.ACTIVE
+            )
+            where = (member.address, member.locality) if member else (None, None)
+            state = (_liveness(view), "drained" if drained else stage.name.lower())
+            rows.append(
+                (
+                    one,
+                    *where,
+                    *state,
+                    replicas[one],
+                    leases[one],
+                    view.load * view.live,
+                    one == self._node.node,
+                )
+            )
+        return rows
+
+    async def _ranges(self, catalog: Catalog) -> Rows:
+        _, ranges, leaders = await self._stock()
+        views, rows = self._roster.views(), Rows()
+        for one in ranges:
+            leader, shape = leaders.get(one.range_id), shape_of(one, NodeId(0), self._node.policy, views)
+            what = (one.range_id, key_text(catalog, one.start), key_text(catalog, one.end), one.generation)
+            who = (
+                leader and node_of(leader.replica),
+                shape.replicas,
+                shape.dead,
+                shape.learning,
+                shape.missing,
+            )
+            rows.append((*what, *who, leader and leader.size_bytes, one.loose))
+        return rows
+
+    async def _replicas(self, catalog: Catalog) -> Rows:
+        stock, ranges, _ = await self._stock()
+        held = {(one.range_id, one.replica): one for part in stock for one in part.held}
+        views, rows = self._roster.views(), Rows()
+        for one in ranges:
+            for member in one.config.members:
+                found, (view,) = held.get((one.range_id, member)), views_of([node_of(member)], views)
+                state = "empty" if view.live and not (found and found.descriptor) else _liveness(view)
+                closed = physical_us(found.closed_ts) - EPOCH_2000_US if found and found.closed_ts else None
+                rows.append(
+                    (
+                        one.range_id,
+                        view.node,
+                        member,
+                        _role(one, member),
+                        state,
+                        found and found.applied,
+                        closed,
+                    )
+                )
+        return rows
+
+    async def _leases(self, catalog: Catalog) -> Rows:
+        leaders = sorted((await self._stock())[2].items())
+        return [(range_id, node_of(one.replica), one.term, one.load, one.asleep) for range_id, one in leaders]
+
+    async def _queues(self, catalog: Catalog) -> Rows:
+        stock = await take_stock(self._node)
+        return [
+            (part.node, one.queue, one.range_id, one.running, one.detail)
+            for part in stock
+            for one in part.work
+        ]
+
+    async def _zones(self, catalog: Catalog) -> Rows:
+        policy, rows = self._node.policy, Rows()
+        for table_id in (0, *sorted(policy.tables)):
+            table, zone = catalog.by_id(table_id), policy.zone_of(table_id)
+            if not table_id or isinstance(table, TableDesc):
+                rules = (
+                    ZONE_OPTIONS[name].show(getattr(zone, name))
+                    for name in ("constraints", "lease_preferences")
+                )
+                named = (table_id, table.name) if isinstance(table, TableDesc) else (None, None)
+                rows.append((*named, zone.num_replicas, *rules, zone.range_max_bytes))
+        return rows
+
+
+def _column(text: str) -> VirtualColumn:
+    name, _, type_name = text.partition(":")
+    return VirtualColumn(name, lookup_type(type_name or "int8").oid)
+
+
+def _liveness(view: View) -> str:
+    return "dead" if view.dead else "live" if view.live else "silent"
+
+
+def _role(descriptor: RangeDescriptor, member: ReplicaId) -> str:
+    return (
+        "voter"
+        if member in descriptor.replicas
+        else "learner"
+        if member in descriptor.learners
+        else "outgoing"
+    )

@@ -1,0 +1,152 @@
+"""Settings and zones as people write them, and back."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+
+from txndb.cluster.policy import Demands
+from txndb.errors import TxndbError, sql_error
+from txndb.sql import types
+from txndb.sql.types.core import INTERVAL
+from txndb.sql.types.datetime.interval import sort_key
+
+REPLICAS_MAX: Final = 9
+TEXT_MAX: Final = 4096
+_TIMES: Final = {
+    "d": 86_400_000_000,
+    "h": 3_600_000_000,
+    "min": 60_000_000,
+    "s": 1_000_000,
+    "ms": 1_000,
+    "us": 1,
+}
+_SIZES: Final = {"GB": 1 << 30, "MB": 1 << 20, "kB": 1 << 10, "B": 1}
+_DEMAND: Final = re.compile(r"[+-][^=,\[\]{}\"]+=[^,\[\]{}\"]+")
+
+
+class Kind(NamedTuple):
+    """`read` raises `ValueError` for a text that is not as `expected` says."""
+
+    read: Callable[[str], Any]
+    show: Callable[[Any], str]
+    expected: str
+
+
+def read_duration(text: str) -> int:
+    """Microseconds, of anything that is an interval."""
+    try:
+        return sort_key(types.parse_text(INTERVAL, text))
+    except TxndbError as error:
+        raise ValueError(text) from error
+
+
+def _read_size(text: str) -> int:
+    found = re.fullmatch(r"(\d+(?:\.\d+)?) *(?:([kmg])i?)?b?", text.lower())
+    if found is None:
+        raise ValueError(text)
+    return int(Decimal(found[1]) * 1024 ** " kmg".index(found[2] or " "))
+
+
+def _number(
+    read: Callable[[str], int], units: Mapping[str, int], low: int, high: int, *, off: bool = False
+) -> Kind:
+    def within(text: str) -> int:
+        value = 0 if text.lower() == "off" else read(text)
+        if not (low <= value <= high or (off and not value)):
+            raise ValueError(text)
+        return value
+
+    def show(value: int) -> str:
+        whole = (f"{value // size}{unit}" for unit, size in units.items() if value and not value % size)
+        return next(whole, str(value))
+
+    return Kind(within, show, f"a value from {show(low)} to {show(high)}" + ", or 0 for never" * off)
+
+
+def _read_switch(text: str) -> bool:
+    return bool(("off", "on", "false", "true", "no", "yes", "0", "1").index(text.lower()) % 2)
+
+
+def _read_demands(text: str) -> Demands:
+    found = tuple(part.strip().strip('"') for part in text.split(",")) if text.strip() else ()
+    if not all(map(_DEMAND.fullmatch, found)):
+        raise ValueError(text)
+    return found
+
+
+def _inside(text: str) -> str:
+    return text[1:-1].strip() if text[:1] + text[-1:] == "[]" else text
+
+
+def _read_constraints(text: str) -> tuple[tuple[Demands, int], ...]:
+    if text[:1] + text[-1:] != "{}":
+        demands = _read_demands(_inside(text))
+        return ((demands, 0),) if demands else ()
+    *parts, rest = re.split(r":\s*([1-9])\s*(?:,|$)", text[1:-1])
+    if rest.strip():
+        raise ValueError(text)
+    return tuple(
+        (_read_demands(what), int(count)) for what, count in zip(parts[::2], parts[1::2], strict=True)
+    )
+
+
+def _show_constraints(constraints: tuple[tuple[Demands, int], ...]) -> str:
+    if any(count for _, count in constraints):
+        return json.dumps({",".join(demands): count for demands, count in constraints}, ensure_ascii=False)
+    return _show_list(constraints[0][0] if constraints else ())
+
+
+def _read_preferences(text: str) -> tuple[Demands, ...]:
+    return tuple(filter(None, map(_read_demands, re.split(r"\]\s*,\s*\[", _inside(_inside(text))))))
+
+
+def _show_list(parts: tuple[str, ...]) -> str:
+    return f"[{', '.join(parts)}]"
+
+
+_YEAR: Final = 365 * _TIMES["d"]
+SETTINGS: Final = {
+    "node_dead_after": _number(read_duration, _TIMES, 2_000_000, _YEAR),
+    "snapshot_rate": _number(_read_size, _SIZES, 1 << 20, 1 << 40),
+    "rebalance": Kind(_read_switch, lambda value: "on" if value else "off", "on or off"),
+    "range_split_load": _number(int, {}, 10, 1_000_000, off=True),
+    "range_merge_after": _number(read_duration, _TIMES, 1_000_000, _YEAR, off=True),
+    "consistency_check_interval": _number(read_duration, _TIMES, 1_000_000, _YEAR, off=True),
+}
+ZONE_OPTIONS: Final = {
+    "num_replicas": _number(int, {}, 1, REPLICAS_MAX),
+    "constraints": Kind(
+        _read_constraints, _show_constraints, """'[+region=eu, -zone=b]' or '{"+region=eu": 2}'"""
+    ),
+    "lease_preferences": Kind(
+        _read_preferences,
+        lambda value: _show_list(tuple(map(_show_list, value))),
+        "'[[+region=eu], [+region=us]]'",
+    ),
+    "range_max_bytes": _number(_read_size, _SIZES, 1 << 20, 1 << 40),
+}
+
+
+def kind_of(kinds: Mapping[str, Kind], name: str) -> Kind:
+    """Raises 42704 for a name that there is not."""
+    if name not in kinds:
+        what = "cluster setting" if kinds is SETTINGS else "zone option"
+        raise sql_error("42704", f'unrecognized {what} "{name}"', hint=f"There are: {', '.join(kinds)}.")
+    return kinds[name]
+
+
+def read_value(kinds: Mapping[str, Kind], name: str, text: str) -> Any:
+    """Raises 22023 for a text that is none."""
+    kind = kind_of(kinds, name)
+    if len(text) > TEXT_MAX:
+        raise sql_error("54000", f'the value for "{name}" has more than {TEXT_MAX} characters')
+    try:
+        return kind.read(text.strip())
+    except ValueError:
+        raise sql_error(
+            "22023", f'invalid value for "{name}": "{text}"', hint=f"Expected {kind.expected}."
+        ) from None

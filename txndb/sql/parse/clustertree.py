@@ -1,0 +1,31 @@
+"""The syntax of statements about the cluster itself. A value of None is DEFAULT."""
+
+from __future__ import annotations
+
+from txndb.sql.parse.querytree import Name, Statement
+
+
+class ConfigureZone(Statement, frozen=True, eq=False):
+    """Of a table, or the default one. Without options: DISCARD."""
+
+    table: Name | None
+    options: tuple[tuple[str, str | None], ...]
+    if_exists: bool = False
+
+
+class SetClusterSetting(Statement, frozen=True, eq=False):
+    name: str
+    value: str | None
+
+
+class ShowClusterSetting(Statement, frozen=True, eq=False):
+    """Without a name: all of them."""
+
+    name: str
+
+
+class AlterNode(Statement, frozen=True, eq=False):
+    """`action` is drain, decommission or recommission."""
+
+    node: int
+    action: str
