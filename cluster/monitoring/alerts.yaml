@@ -44,6 +44,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has a clock error that stops it, or soon will; check its time daemon"
+      - alert: TxndbMemberDead
+        expr: txndb_members_dead > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} counts a member as dead; bring it back or decommission it"
+      - alert: TxndbReplicasDiffer
+        expr: increase(txndb_consistency_differences_total[1h]) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} found replicas that differ; its log names the range"
       - alert: TxndbLeasesLost
         expr: changes(txndb_leases_lost_total[10m]) > 3
         for: 0m

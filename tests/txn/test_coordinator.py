@@ -356,7 +356,7 @@ def test_M7_a_cancelled_commit_that_is_aborted_asks_for_no_other_attempt() -> No
             if isinstance(request, api.OnePhase):
                 commit.cancel()
                 return None
-            return api.Outcome(api.ABORTED, Timestamp(0))
+            return ABORTED
 
         gateway.holders.call_local = cancelled_on_its_way
         commit = asyncio.ensure_future(txn.commit())

@@ -70,6 +70,6 @@ def test_ranges_sleep_while_a_node_is_away_and_catch_it_up_afterwards():
     world = PlaceWorld(3, 4)
     world.hosts[2].kill()
     world.sql("UPDATE t SET v = 'new'")
-    world.until(lambda: all(slot.replica.raft.quiesced for slot in world.node(2).store.slots.values()))
+    world.until(lambda: all(world.node(2).store.slots[one].replica.raft.quiesced for one in (2, 3, 4)))
     world.restart(3)
     world.must_be_sound()

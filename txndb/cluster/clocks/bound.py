@@ -246,6 +246,8 @@ class ClockBound:
     def _must_reach_all(self, call: BoundCall) -> None:
         """Raise `UnavailableError` for a raise that passes by a member which was admitted meanwhile. Looked at after
         the step: who is admitted here from now on is told of what the step raised."""
+        if self._node.identity.joining:
+            return  # it has admitted nobody, and does not hear of those that leave (G12)
         for member in self._node.all_members():
             if call.nodes is not None and member.node not in call.nodes:
                 raise UnavailableError(f"node {member.node} joined meanwhile")
