@@ -34,7 +34,7 @@ def test_digests_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pyt
     script = begun()
     holder, state = script.at.leaseholder, script.at.state
     monkeypatch.setattr(holder._reader, "_compile", lambda program: mvcc.Digester(_joined, 4))
-    monkeypatch.setattr(holder, "_shelf", shelf := Shelf(4000))
+    monkeypatch.setattr(holder._reader, "_shelf", shelf := Shelf(4000))
     keys = [b"k%02d" % number for number in range(40)]
     kept = 0
     for now in range(1, 600):
