@@ -95,6 +95,20 @@ def test_the_past_is_read_by_the_rights_of_today(root, keeper, ann):
     assert "cannot judge the past" in error(ann, f"SELECT k FROM t {then}").message_primary
 
 
+def test_a_superusers_view_or_function_lends_no_past_definition(root, keeper, ann):
+    keeper.execute("CREATE VIEW w AS TABLE t")
+    root.execute(
+        "CREATE VIEW ann.above AS TABLE w; CREATE VIEW ann.beside AS TABLE t;"
+        "GRANT SELECT ON ann.above, ann.beside TO ann;"
+        "CREATE FUNCTION ann.f() RETURNS SETOF t SECURITY DEFINER LANGUAGE sql AS 'TABLE ann.ABOVE'"
+    )
+    then = f"AS OF SYSTEM TIME '{rows(root, 'SELECT now()')[0][0]}'"
+    keeper.execute("CREATE OR REPLACE VIEW w AS SELECT * FROM t WHERE k = 1")
+    assert rows(ann, f"SELECT k FROM beside {then}") == [(1,), (2,)]
+    for name in ("above", "f()"):
+        assert is_denied(ann, f"SELECT v FROM {name} {then}")
+
+
 def test_no_past_power_comes_back(root, ann):
     root.execute("ALTER USER ann SUPERUSER")
     ((then,),) = rows(root, "SELECT now()")

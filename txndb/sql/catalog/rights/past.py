@@ -1,10 +1,12 @@
 """The catalogue of the past with the rights of today, for AS OF SYSTEM TIME: no right comes back by naming a time.
 
-What is gone, and a view or function that has another definition or owner by now, is for superusers.
+What is gone, and a view or function that has another definition or owner by now, is for superusers. So is a view or
+SECURITY DEFINER function that leads to it: it might lend a superuser's rights.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -29,19 +31,48 @@ _DEFINING: Final = ("owner_id", "query", "options", "body", "security", "setting
 def with_rights_of(today: Catalog, past: Catalog) -> Catalog:
     kept: Any = past.derived.get("rights of today")
     if kept is None or kept[0] != today.version:
-        found = {d.id: _as_today(d, today) for d in past.descriptors.values() if not isinstance(d, RoleDesc)}
+        closed = _closed(past, today)
+        found = {
+            d.id: _as_today(d, today, closed)
+            for d in past.descriptors.values()
+            if not isinstance(d, RoleDesc)
+        }
         found |= {role.id: role for role in today.roles()}
         made = None if found == past.descriptors else Catalog(past.version, found.values(), private=True)
         kept = past.derived["rights of today"] = today.version, made
     return kept[1] or past
 
 
-def _as_today(was: Descriptor, today: Catalog) -> Descriptor:
-    now: Any = today.descriptors.get(was.id)
-    if isinstance(was, ViewDesc | FunctionDesc) and any(
-        getattr(was, f, 0) != getattr(now, f, 0) for f in _DEFINING
-    ):
-        now = None
+def _closed(past: Catalog, today: Catalog) -> set[int]:
+    """The relations and functions that are for superusers."""
+    named = [d for d in past.descriptors.values() if isinstance(d, TableDesc | ViewDesc | FunctionDesc)]
+    reached = [was for was in named if _is_outdated(was, today.descriptors.get(was.id))]
+    closed = {one.id for one in reached}
+    others = {d.id: d for d in named if d.id not in closed and not isinstance(d, TableDesc)}
+    for below in reached:  # which grows
+        for above in [one for one in others.values() if _may_use(one, below)]:
+            reached.append(others.pop(above.id))
+            if isinstance(above, ViewDesc) or above.security != "invoker":
+                closed.add(above.id)
+    return closed
+
+
+def _is_outdated(was: Descriptor, now: Descriptor | None) -> bool:
+    if isinstance(was, TableDesc):
+        return now is None
+    return any(getattr(was, field, 0) != getattr(now, field, 0) for field in _DEFINING)
+
+
+def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | FunctionDesc) -> bool:
+    """Of a quoted body only the words are known."""
+    if isinstance(above, ViewDesc) or above.form or above.aggregate or above.database_id != below.database_id:
+        return below.id in above.uses
+    word = re.escape(below.name.replace('"', '""'))
+    return re.search(rf"(?<!\w){word}(?!\w)", above.body, re.IGNORECASE) is not None
+
+
+def _as_today(was: Descriptor, today: Catalog, closed: set[int]) -> Descriptor:
+    now: Any = None if was.id in closed else today.descriptors.get(was.id)
     fields: dict[str, Any] = {"acl": ()} | {
         name: getattr(now, name) for name in _RIGHTS if hasattr(now, name)
     }
