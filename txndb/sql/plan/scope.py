@@ -229,6 +229,9 @@ class Statement:
         uses, here = self.demands.kept_uses, self.info.database_id
         if uses is None:
             path = self.info.schemas_to_search(self.catalog, name.schema, name.pos)
+            filled = self.catalog.descriptors.get(self.demands.filled)
+            if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # its query means a namesake
+                path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
         else:
             path = schemas_for(self.info, name.parts)
             for one in path:  # nobody puts a relation of his own in the place of the one that was meant

@@ -18,6 +18,7 @@ from txndb.sql.exec.ddl.needed import owns_schema
 from txndb.sql.exec.ddl.owners import hand_over
 from txndb.sql.exec.ddl.roles import find_role
 from txndb.sql.exec.ddl.schemas import find_schema
+from txndb.sql.exec.ddl.stored import with_regclass_schemas
 from txndb.sql.exec.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import (
@@ -270,7 +271,7 @@ def _check_body(c: DdlContext, function: FunctionDesc) -> None:
     if function.result.type_oid != VOID.oid:
         gives_whole_result(c.catalog, types, result_type(function))
     if function.form:
-        body = without_stars(function.body, 0, st.stars)
+        body = with_regclass_schemas(st, without_stars(function.body, 0, st.stars))
         c.apply(
             [
                 replace(

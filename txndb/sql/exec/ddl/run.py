@@ -34,6 +34,7 @@ from txndb.sql.exec.ddl.descent.copies import follow_parents
 from txndb.sql.exec.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.exec.ddl.find import must_own_named
 from txndb.sql.exec.ddl.mentions import follow_renames, must_keep_meaning, with_schemas
+from txndb.sql.exec.ddl.namesakes import keep_from_namesakes
 from txndb.sql.exec.ddl.rights import grants, owned, policies
 from txndb.sql.exec.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.exec.ddl.statistics import change_statistics, create_statistics
@@ -138,6 +139,7 @@ def _follow_names(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
                 if type_.composite:
                     raise sql_error("42P07", f'relation "{made.name}" already exists')
                 raise sql_error("42710", f'type "{made.name}" already exists')
+    keep_from_namesakes(c, before)
 
 
 def _what(node: ast.Statement) -> str:

@@ -60,6 +60,13 @@ def for_all_sessions(st: Statement, text: str) -> str:
     return public.expression_for(Namespace(catalog, here, ()), text, ("regclass",))
 
 
+def with_regclass_schemas(st: Statement, sql: str) -> str:
+    """Statements in which no reader's search path chooses what a `regclass` constant means."""
+    catalog, here = st.catalog, st.info.database_id
+    writer = Namespace(catalog, here, st.info.path_to_keep(catalog))
+    return writer.statement_for(Namespace(catalog, here, ()), sql, ("regclass",))
+
+
 def kept_default(c: DdlContext, column: ColumnDesc) -> ColumnDesc:
     """The column with its default as it is kept."""
     own = c.catalog.by_id(column.sequence_id) if column.sequence_id else None

@@ -16,6 +16,7 @@ from txndb.sql.exec.ddl.alterviews import check_view_options
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.find import must_be_here
 from txndb.sql.exec.ddl.schemas import find_object
+from txndb.sql.exec.ddl.stored import with_regclass_schemas
 from txndb.sql.exec.ddl.temporary import schema_for
 from txndb.sql.exec.executable import Executable
 from txndb.sql.exec.table import column_type
@@ -53,7 +54,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     st.stars, st.demands.with_policies = {}, False
     plan, names = QueryBinder(st).bind_query(node.query, Scope())
     columns = _columns(names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
-    text = without_stars(node.text, node.start, st.stars)
+    text = with_regclass_schemas(st, without_stars(node.text, node.start, st.stars))
     schema_id = await schema_for(c, node.name, _persistence(c, node, st.relations))
     old = c.catalog.relation(c.info.database_id, name, schema_id)
     if old is not None or c.catalog.name_taken(c.info.database_id, schema_id, name):
@@ -252,7 +253,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     st = c.statement()
     st.stars = {}
     QueryBinder(st).bind_query(node.query, Scope())
-    text = without_stars(node.text, node.start, st.stars)
+    text = with_regclass_schemas(st, without_stars(node.text, node.start, st.stars))
     schema_id = target_schema_id(c.catalog, c.info, node.name)
     made = await _make(
         c, schema_id, node.name, node.query, node.columns, "CREATE MATERIALIZED VIEW", node.if_not_exists

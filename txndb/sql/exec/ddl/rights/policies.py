@@ -90,14 +90,16 @@ def _kept(c: DdlContext, table: TableDesc, given: ast.Check, uses: dict[int, Non
         text = without_stars(text, len(SELECT), st.stars)
         st.mentions = []
         exprs.bind_condition(parse_located(text), "POLICY")
-    if exprs.applies:
+    if any(isinstance(part, ast.Query) for part in nodes_in(node)):
         columns = [one for _, one in st.mentions if isinstance(one, ast.ColumnRef)]
         text = spliced(
             text, {one.pos - len(SELECT): ".".join(map(quote_ident, one.parts)) for one in columns}, {}
         )
     here = c.info.database_id
     writer = Namespace(c.catalog, here, c.info.path_to_keep(c.catalog), uses)
-    text = writer.expression_for(Namespace(c.catalog, here, uses=uses), text)
+    public = Namespace(c.catalog, here, uses=uses)
+    text = writer.expression_for(public, text)
+    text = public.expression_for(Namespace(c.catalog, here, ()), text, ("regclass",))
     return (
         text
         if isinstance(node, ast.Literal | ast.ColumnRef | ast.FunctionCall | ast.ScalarSubquery)
