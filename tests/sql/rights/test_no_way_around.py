@@ -288,3 +288,17 @@ def test_a_session_does_not_pass_to_a_new_role_of_its_name(root, ann):
     root.execute("DROP OWNED BY ann; DROP USER ann; CREATE USER ann SUPERUSER; GRANT ALL ON t TO PUBLIC")
     assert is_denied(ann, "TABLE public.t")
     assert is_denied(ann, "SET ROLE ann")
+
+
+def test_an_oid_leads_into_no_other_database(root, ann, connect):
+    root.execute("CREATE DATABASE other")
+    with connect("root", dbname="other") as other:
+        other.execute(
+            "CREATE SEQUENCE s; GRANT ALL ON s TO PUBLIC; CREATE FUNCTION f() RETURNS int RETURN 1;"
+            "CREATE VIEW w AS SELECT 1 AS k; COMMENT ON COLUMN w.k IS 'secret'"
+        )
+        ((s, w, f),) = rows(other, "SELECT 's'::regclass::oid, 'w'::regclass::oid, 'f'::regproc::oid")
+        assert rows(other, "SELECT 2200::regnamespace::text") == [("public",)]
+    for call in (f"pg_get_viewdef({w})", f"pg_get_functiondef({f})", f"col_description({w}, 1)"):
+        assert rows(ann, f"SELECT {call}") == [(None,)]
+    assert error(ann, f"SELECT setval({s}, 9)").sqlstate == "42P01"

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import (
+    Descriptor,
     FunctionDesc,
     SchemaDesc,
     SequenceDesc,
@@ -45,6 +46,12 @@ def split_name(text: str) -> list[str]:
             return parts
 
 
+def by_oid(context: CatalogContext, oid: int) -> Descriptor | None:
+    """What a number from a statement means: nothing of another database, which may be closed to the role."""
+    found = context.catalog.by_id(oid)
+    return found if getattr(found, "database_id", 0) in (0, context.info.database_id) else None
+
+
 def find_stored_type(context: CatalogContext, parts: Sequence[str]) -> TypeDesc | None:
     """The type of a name, in its schema or along the search path."""
     catalog, info = context.catalog, context.info
@@ -58,7 +65,7 @@ def find_stored_type(context: CatalogContext, parts: Sequence[str]) -> TypeDesc 
 
 def stored_type_name(context: CatalogContext, oid: int) -> str | None:
     """The name of a user's type, with its schema unless the search path finds it."""
-    stored = context.catalog.by_id(type_owner(oid))
+    stored = by_oid(context, type_owner(oid))
     if not isinstance(stored, TypeDesc | TableDesc | ViewDesc):
         return None
     schema = context.catalog.by_id(stored.schema_id)
@@ -68,7 +75,7 @@ def stored_type_name(context: CatalogContext, oid: int) -> str | None:
 
 def type_is_visible(context: CatalogContext, oid: int) -> bool:
     """Whether its name alone means it."""
-    stored = context.catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
+    stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
     if stored is None:
         return True
     parts = (stored.name,)
@@ -211,16 +218,16 @@ class CatalogNames:
                     return "pg_catalog"
                 if oid == INFORMATION_SCHEMA_OID:
                     return "information_schema"
-                found = self.context.catalog.by_id(oid)
+                found = by_oid(self.context, oid)
                 return quote_identifier(found.name) if isinstance(found, SchemaDesc) else None
             case "regrole":
-                role = self.context.catalog.by_id(oid)
+                role = by_oid(self.context, oid)
                 return quote_identifier(role.name) if role is not None else None
         return None
 
     def _relation_name(self, oid: int) -> str | None:
         catalog = self.context.catalog
-        found = catalog.by_id(oid)
+        found = by_oid(self.context, oid)
         if isinstance(found, TableDesc | SequenceDesc | ViewDesc):
             return quote_identifier(found.name)
         for table in catalog.tables(self.context.info.database_id):

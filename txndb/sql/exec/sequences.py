@@ -15,6 +15,7 @@ import msgspec
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.rights.acls import SELECT, UPDATE, USAGE
 from txndb.sql.catalog.store import (
     BLOCK_ATTEMPTS_MAX,
@@ -190,7 +191,7 @@ class SequenceState:
 
 
 def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -> SequenceDesc:
-    found = context.catalog.by_id(oid)
+    found = by_oid(context, oid)
     if not isinstance(found, SequenceDesc):
         name = getattr(found, "name", None)
         if name is None:

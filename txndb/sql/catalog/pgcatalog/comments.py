@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.pgcatalog.dependencies import PG_PROC, PG_TYPE
 from txndb.sql.catalog.pgcatalog.domains import domain_checks
 from txndb.sql.catalog.pgcatalog.objects import PG_CLASS, PG_CONSTRAINT, check_oid
@@ -108,13 +109,13 @@ def _by_oid(catalog: Catalog, database_id: int) -> dict[int, dict[int, str]]:
 
 
 def _of_column(context: CatalogContext, oid: int, number: int) -> str | None:
-    found = context.catalog.by_id(oid)
+    found = by_oid(context, oid)
     columns = found.columns if isinstance(found, TableDesc | ViewDesc | TypeDesc) else ()
     return next((c.comment for c in columns if c.position + 1 == number and c.comment), None)
 
 
 def _of_shared(context: CatalogContext, oid: int, catalogue: str) -> str | None:
-    found = context.catalog.by_id(oid)
+    found = by_oid(context, oid)
     kind = {"pg_database": DatabaseDesc, "pg_authid": RoleDesc}.get(catalogue)
     return found.comment or None if found is not None and type(found) is kind else None
 

@@ -9,6 +9,7 @@ from txndb.sql.catalog.bounds import datum_value, division_of, key_types
 from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc
 from txndb.sql.catalog.families import ancestors_of, children_of, index_above, parents_of, shown_columns
 from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.pgcatalog.builtin import OPERATOR_CLASS_BY_TYPE, read_types
 from txndb.sql.catalog.pgcatalog.objects import as_element
 from txndb.sql.catalog.pgcatalog.relations import Row, View
@@ -65,7 +66,7 @@ def _key_texts(context: CatalogContext, table: TableDesc) -> list[str]:
 
 
 def _key_definition(context: CatalogContext, oid: int) -> str | None:
-    table = context.catalog.by_id(oid)
+    table = by_oid(context, oid)
     if not isinstance(table, TableDesc) or not table.strategy:
         return None
     return f"{table.strategy.upper()} ({', '.join(_key_texts(context, table))})"
@@ -87,7 +88,7 @@ def _literal(env: Any, type_: SqlType, datum: Datum) -> str:
 
 def bound_definition(env: Any, oid: int) -> str | None:
     """A partition's FOR VALUES, in the session's time zone."""
-    table = env.session.catalog.by_id(oid)
+    table = by_oid(env.session, oid)
     if not isinstance(table, TableDesc) or table.bound is None:
         return None
     bound, (parent,) = table.bound, parents_of(env.session.catalog, table)
@@ -105,8 +106,11 @@ def bound_definition(env: Any, oid: int) -> str | None:
 
 def _constraint_definition(env: Any, oid: int) -> str | None:
     """The bounds of all levels as a condition."""
-    table, found = env.session.catalog.by_id(oid), list[str]()
-    for parent in ancestors_of(env.session.catalog, table) if isinstance(table, TableDesc) else ():
+    table, found = by_oid(env.session, oid), list[str]()
+    if not isinstance(table, TableDesc) or table.bound is None:
+        return None
+    for parent in ancestors_of(env.session.catalog, table):
+        assert table.bound is not None  # only partitioned tables are above a partition
         found, table = _conditions(env, parent, table.bound) + found, parent
     return _joined("AND", found) if found else None
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.mentions import Namespace
-from txndb.sql.catalog.names import CatalogNames, quote_identifier, stored_type_name, type_is_visible
+from txndb.sql.catalog.names import CatalogNames, by_oid, quote_identifier, stored_type_name, type_is_visible
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, type_names
 from txndb.sql.catalog.pgcatalog.comments import comment_functions
 from txndb.sql.catalog.pgcatalog.domains import domain_checks
@@ -132,7 +132,7 @@ def _visible(context: CatalogContext, oid: int) -> bool:
 
 
 def _view_definition(context: CatalogContext, view: int | str, _pretty: bool = True) -> str | None:
-    found = context.catalog.by_id(CatalogNames(context).oid_of("regclass", str(view)))
+    found = by_oid(context, CatalogNames(context).oid_of("regclass", str(view)))
     if not isinstance(found, TableDesc | ViewDesc) or not found.query:
         return None
     return definition(context.catalog, found, context.info.search_path)
@@ -216,7 +216,7 @@ def _constraint(context: CatalogContext, oid: int, pretty: bool = False) -> str 
 
 def _serial_sequence(context: CatalogContext, table_name: str, column_name: str) -> str | None:
     oid = CatalogNames(context).oid_of("regclass", table_name)
-    table = context.catalog.by_id(oid)
+    table = by_oid(context, oid)
     column = table.column(column_name) if isinstance(table, TableDesc) else None
     if column is None or column.hidden:
         raise sql_error("42703", f'column "{column_name}" of relation "{table_name}" does not exist')
@@ -235,7 +235,7 @@ def _text_itself(env: Any, expression: str, relation: int, pretty: bool = False)
 
 
 def _role_name(context: CatalogContext, oid: int) -> str:
-    role = context.catalog.by_id(oid)
+    role = by_oid(context, oid)
     return role.name if role is not None else f"unknown (OID={oid})"
 
 
@@ -298,7 +298,7 @@ def _my_temporary(context: CatalogContext) -> int:
 
 
 def _other_temporary(context: CatalogContext, oid: int) -> bool:
-    found = context.catalog.by_id(oid)
+    found = by_oid(context, oid)
     return (
         isinstance(found, SchemaDesc)
         and found.name.startswith("pg_temp_")
@@ -432,7 +432,7 @@ def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -
 def _publishable(context: CatalogContext, oid: int) -> bool | None:
     if _relation(context, oid) is None:
         return None
-    return isinstance(context.catalog.by_id(oid), TableDesc)
+    return isinstance(by_oid(context, oid), TableDesc)
 
 
 def _transaction_number(env: EvalContext) -> int:

@@ -7,7 +7,7 @@ from typing import Final
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import FunctionDesc
-from txndb.sql.catalog.names import quote_identifier, split_name
+from txndb.sql.catalog.names import by_oid, quote_identifier, split_name
 from txndb.sql.catalog.pgcatalog.builtin import Builtins, Function, type_names
 from txndb.sql.catalog.pgcatalog.functions import relation_name
 from txndb.sql.catalog.signatures import qualified, signature_of
@@ -51,7 +51,7 @@ class BuiltinNames:
         """The name of a relation (qualified where it must be) or function; None when there is none."""
         if kind == "regclass":
             return relation_name(context, oid)
-        stored, path = context.catalog.by_id(oid), context.info.search_path
+        stored, path = by_oid(context, oid), context.info.search_path
         if isinstance(stored, FunctionDesc):
             return (signature_of if kind == "regprocedure" else qualified)(context.catalog, stored, path)
         found = self._builtins.by_oid.get(oid)

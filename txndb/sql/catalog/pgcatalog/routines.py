@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from txndb.sql.catalog.descriptors import ArgumentDesc, Callee, FunctionDesc
 from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.pgcatalog.builtin import LANGUAGES, Builtins
 from txndb.sql.catalog.pgcatalog.objects import schema_name
 from txndb.sql.catalog.pgcatalog.relations import Row, View
@@ -252,7 +253,7 @@ def knowing_stored(function: CatalogFunction) -> CatalogFunction:
         return function
 
     def describe(context: CatalogContext, oid: int) -> Any:
-        found = context.catalog.by_id(oid)
+        found = by_oid(context, oid)
         return of_stored(context, found) if isinstance(found, FunctionDesc) else function.fn(context, oid)
 
     return replace(function, fn=describe)
