@@ -2,8 +2,11 @@
 
 import pytest
 
+from tests.cluster.leaseworld import LeaseWorld
 from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.cluster.options import RaftOptions
+from txndb.cluster.policy import Policy, Settings
+from txndb.cluster.wire.questions import Questions
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.options import SHORT_LOGS
 
@@ -94,3 +97,23 @@ def test_writes_are_slowed_down_before_they_outrun_it(monkeypatch):
         lambda: world.sql("UPDATE t SET v = v WHERE k = 1") or len(world.holders()[0]) == 4, 0.3, 0.001
     )
     assert world.node(1).placement.sender.sent_bytes < 1.2 * incoming.size_bytes
+
+
+def test_below_version_3_nobody_is_asked_how_far_a_stream_got(monkeypatch):
+    asked = []
+
+    async def ask(self, to, subject, *_):
+        asked.append(subject)
+
+    monkeypatch.setattr(Questions, "ask", ask)
+    world = LeaseWorld(started=2, speaks=2, policy=Policy(settings=Settings(snapshot_rate=RATE)))
+    world.at(
+        1, "CREATE TABLE t (v text)", "INSERT INTO t SELECT repeat('x', 300) FROM generate_series(1, 40)"
+    )
+    sender = world.node(1).placement.sender
+    sender.sent_bytes = 0
+    world.hosts[2].start()
+    world._until(lambda: sender.sent_bytes > 8_000)
+    world.hosts[2].kill()
+    world._until(lambda: sender.under_way is None)
+    assert not asked

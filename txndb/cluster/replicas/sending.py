@@ -101,6 +101,8 @@ class SnapshotSender:
 
     async def _position(self, replica: Replica, outgoing: OutgoingSnapshot) -> int:
         """How many chunks the receiver has; 0 if it does not say, or that is of no use."""
+        if self._node.version_in_use < 3:
+            return 0
         loop, to = asyncio.get_running_loop(), outgoing.head.message.to
         until_s = loop.time() + RESUME_S
         while outgoing.read_count >= RESUMED_CHUNKS_MIN and loop.time() < until_s and _is_due(replica, to):

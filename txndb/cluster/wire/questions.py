@@ -31,6 +31,10 @@ class AskingNode(Protocol):
     node: NodeId
     cluster_id: bytes
 
+    @property
+    def version_in_use(self) -> int:
+        """The cluster's version: members are asked since version 3."""
+
     def all_members(self) -> list[Member]:
         """Every member, this one included."""
 
@@ -53,7 +57,7 @@ class Questions:
         if to == node.node:
             return msgspec.msgpack.decode(await self.on_call(payload), type=answer)
         address = next((member.address for member in node.all_members() if member.node == to), "")
-        if not address:
+        if not address or node.version_in_use < 3:
             return None
         try:
             said = await node.body.transport.call(address, METHOD, payload, TIMEOUT_US)
