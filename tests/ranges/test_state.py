@@ -430,3 +430,27 @@ def test_writes_of_an_older_log_are_ingested_as_versions_are() -> None:
         assert (state.max_applied_ts, mvcc.get(engine, b"b\x00")) == (4, (b"\x00one", 4))
         pairs.append(list(engine.iterate(b"", b"\xff")))
     assert pairs[0] == pairs[1]
+
+
+def test_parts_are_numbered_alike_after_a_split_and_a_restart() -> None:
+    def part(generation: int, key: bytes) -> PrepareCommand:
+        return PrepareCommand(TERM, generation, meta(1), Timestamp(5), b"b", [(key, b"v")])
+
+    commands = [part(1, b"b"), part(1, b"x"), SplitCommand(TERM, 1, b"m", RangeId(2), (REPLICA,))]
+    engine = newborn()
+    running = load(newborn())
+    for state in (running, load(engine)):
+        apply(state, [entry(index, command) for index, command in enumerate(commands)])
+    restarted = load(engine)
+    for state in (running, restarted):
+        apply(state, [entry(3, part(2, b"c"))])
+    assert list(running.pairs()) == list(restarted.pairs())
+
+
+@pytest.mark.parametrize(("loose", "sequence"), [(True, 2), (False, 4001)])
+def test_a_growing_table_does_not_run_out_of_replica_ids(loose: bool, sequence: int) -> None:
+    moved = Config((REPLICA, make_replica_id(NodeId(2), 4000)))
+    split = SplitCommand(TERM, 2, b"m", RangeId(2), (REPLICA, make_replica_id(NodeId(2), 1)), loose)
+    entries = [Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_CONFIG, moved.encode()), entry(1, split)]
+    right = load(newborn()).apply(entries)[-1].right
+    assert right is not None and right.next_sequence == sequence

@@ -45,6 +45,8 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
     """Nobody has asked for its start to be a border: it may be merged into its left neighbour."""
     neighbour: RangeId = RangeId(0)
     """The range that begins at `end`. Kept from the first merge on, after which a border may be drawn a second time."""
+    swallowed_max: RangeId = RangeId(0)
+    """No range that began among these keys and was merged away had a higher id."""
 
     @property
     def config(self) -> Config:

@@ -1158,6 +1158,9 @@ class Leaseholder:
             return (
                 api.Ok() if request.loose else self._on_set_border(api.SetBorder(request.key, False), handle)
             )
+        if request.right_id <= descriptor.swallowed_max:
+            # Perhaps a late copy: every node has that range's tombstone, and would delete the right half (P5).
+            return api.Moved([descriptor])
         if descriptor.outgoing:
             return api.Moved([])  # not while it is joint, which ends by itself (G7)
         if request.key < META_END:

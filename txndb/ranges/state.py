@@ -87,7 +87,7 @@ class PrepareRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Prepared:
     """An attempt's prepare record in memory: the parts it was prepared in, each a record of its own in the engine."""
 
-    __slots__ = ("anchor", "bound", "is_complete", "next_part", "parts", "txn")
+    __slots__ = ("anchor", "bound", "is_complete", "parts", "txn")
 
     def __init__(self, record: PrepareRecord) -> None:
         self.txn = record.txn
@@ -98,7 +98,6 @@ class Prepared:
         """Whether the bound was fixed after all parts: there is a record of it, and no further part comes."""
         self.parts: dict[int, Sequence[Write]] = {}
         """Tuples: the collector of garbage looks through lists again and again."""
-        self.next_part = 0
 
     @property
     def writes(self) -> list[Write]:
@@ -120,7 +119,6 @@ class Prepared:
     def add(self, number: int, writes: list[Write]) -> None:
         """Take a part in."""
         self.parts[number] = tuple(writes)
-        self.next_part = max(self.next_part, number + 1)
 
     def fix(self, bound: Timestamp) -> None:
         """All parts are there, and readers at or above it wait."""
@@ -183,6 +181,8 @@ class Absence(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Pieces of a snapshot may lie in these spans (G8)."""
     swallowed: bool = False
     """Its left neighbour has its data, and its tombstone is still to be written (P3)."""
+    former: RangeDescriptor | None = None
+    """Of the state that was given up: by it a hollow replica asks whether its range still exists (G5)."""
 
 
 class Verdict(enum.IntEnum):
@@ -466,7 +466,7 @@ class RangeState:
             prepared = self.prepares[attempt] = Prepared(record)
         missing = prepared.missing(command.writes)
         if missing:
-            number = prepared.next_part
+            number = max(prepared.parts, default=-1) + 1  # by what is stored: a restart knows no more
             prepared.add(number, missing)
             self._put_part(batch, self.range_id, prepared, number)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
@@ -562,9 +562,11 @@ class RangeState:
             left.end,
             command.right_replicas,
             generation,
-            left.next_sequence,
+            # Its replicas count from 1. Earlier releases, whose splits are never loose, hand the left's count on.
+            2 if command.loose else left.next_sequence,
             loose=command.loose,
             neighbour=left.neighbour,
+            swallowed_max=left.swallowed_max,
         )
         self.unweighed_bytes = max(self.unweighed_bytes, 0)
         neighbour = left.neighbour and right.range_id
@@ -650,6 +652,7 @@ class RangeState:
             generation=max(left.generation, right.generation) + 1,
             next_sequence=max(left.next_sequence, right.next_sequence),
             neighbour=right.neighbour or FIRST_NEIGHBOUR,
+            swallowed_max=max(left.swallowed_max, right.swallowed_max, right.range_id),
         )
         self.redescribe(batch, merged)
         # What scans found there before a split is long out of date.
@@ -771,7 +774,7 @@ def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
         delete_records(batch, _decode_settings(settings).descriptor)
     if absence is not None and absence.partial is not None:
         delete_records(batch, absence.partial)
-        put_absence(batch, range_id, Absence(absence.replica_id))
+        put_absence(batch, range_id, replace(absence, partial=None))
     for key in keys.state_keys(range_id):
         batch.delete(key)
 

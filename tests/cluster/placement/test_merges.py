@@ -89,3 +89,33 @@ def test_K1_nothing_is_merged_under_a_lock():
     assert len(world.ranges()) == 2 and world.at(2, "SELECT k FROM t WHERE k = 99") == [(99,)]
     world.sql("COMMIT")
     world.until(lambda: len(world.ranges()) == 1)
+
+
+def test_R1_a_late_copy_of_a_split_does_not_bring_back_a_merged_range():
+    world = PlaceWorld(3, 2, range_merge_after=1)
+    right, sender = world.ranges()[1], world.node(1).sender
+    world.sql("ALTER TABLE t UNSPLIT ALL")
+    world.until(lambda: len(world.ranges()) == 1)
+    world.sql("ALTER TABLE t SPLIT AT VALUES (25)")
+    late = sender.send(right.start, api.SplitAt(right.start, right.range_id), sender.deadline_us())
+    world.finish(world.hosts[0].incarnation.spawn(late))
+    world.wait(0.5)
+    assert sorted(world.node(1).store.slots) == [one.range_id for one in world.ranges()]
+    world.must_be_sound()
+
+
+@pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize("range_id", [1, 2], ids=["left", "right"])
+def test_G5_nothing_is_left_of_a_half_that_was_hollow_at_the_merge(monkeypatch, range_id, restart):
+    world = PlaceWorld(3, 2, range_merge_after=1)
+    before_the_merge(monkeypatch, lambda: world.isolate(3))
+    world.sql("ALTER TABLE t UNSPLIT ALL")
+    world.until(lambda: len(world.ranges()) == 1)
+    store = world.node(3).store
+    world.hosts[2].incarnation.call_soon(lambda: store.hollow(store.slots[range_id]))
+    world.finish(world.hosts[2].incarnation.spawn(store.sync()))
+    world.rejoin(3)
+    if restart:
+        world.restart(3)
+    world.must_be_sound()
+    world.until(lambda: list(world.node(3).store.slots) == [1], 6)

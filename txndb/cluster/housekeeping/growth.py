@@ -177,11 +177,18 @@ class Growth:
             found = (await node.sender.describe(cut, deadline_us)).descriptor
             if found.start == cut and (loose or not found.loose):
                 return
-        right_id = RangeId(await take_number(node, NEXT_RANGE_KEY, 2))
-        request = api.SplitAt(cut, right_id, loose and node.version_in_use >= 3)
+        right_id = await self._new_range_id()
         while True:
+            request = api.SplitAt(cut, right_id, loose and node.version_in_use >= 3)
             response = await node.sender.send(cut, request, deadline_us)
             if isinstance(response, api.Ok):
                 return
             if not isinstance(response, api.Moved):
                 raise UnavailableError(f"the leaseholder answered {type(response).__name__} to a split")
+            if any(right_id <= one.swallowed_max for one in response.descriptors):
+                right_id = await self._new_range_id()
+
+    async def _new_range_id(self) -> RangeId:
+        """Above all that are known: the counter may have lost commits in a recovery (G13)."""
+        known = (max(one.range_id, one.swallowed_max) for one in self._node.sender.cache.descriptors())
+        return RangeId(await take_number(self._node, NEXT_RANGE_KEY, max(known, default=1) + 1))

@@ -138,7 +138,7 @@ class Membership:
         self._node.version.must_speak(request.speaks)
         clock_bound.must_be_placed()
         if request.id_only:
-            return self._answer(NodeId(await take_number(kv, NEXT_NODE_KEY, 2)))
+            return self._answer(await self._new_node_id(kv))
         known = self.members.get(request.node)
         if known is not None:  # where it is now does not depend on E, and others ask it there
             self.merge(
@@ -152,7 +152,7 @@ class Membership:
                 ]
             )
         await clock_bound.admit(request)
-        node = request.node or NodeId(await take_number(kv, NEXT_NODE_KEY, 2))  # 0: of an older version
+        node = request.node or await self._new_node_id(kv)  # 0: of an older version
         member = Member(
             node,
             request.incarnation,
@@ -166,6 +166,11 @@ class Membership:
         await self.write_row(kv, member)
         # After the merge: a raise of E that does not count the newcomer yet has failed here.
         return self._answer(node)
+
+    async def _new_node_id(self, kv: KV) -> NodeId:
+        """Above all that are known: the counter may have lost commits in a recovery (G13)."""
+        highest = max([self._node.node, *self.members, *self._node.policy.stages])
+        return NodeId(await take_number(kv, NEXT_NODE_KEY, highest + 1))
 
     def _answer(self, node: NodeId) -> bytes:
         known = self._node.identity
@@ -203,13 +208,13 @@ def decode_join_response(payload: bytes) -> JoinResponse:
         raise ProtocolError(f"not an answer to a join: {error}") from error
 
 
-async def take_number(kv: KV, key: bytes, first: int) -> int:
+async def take_number(kv: KV, key: bytes, least: int) -> int:
     """Take the next number of a counter row, through consensus."""
-    taken = first
+    taken = least
 
     def next_value(old: bytes | None) -> bytes:
         nonlocal taken
-        taken = int.from_bytes(old, "big") if old is not None else first
+        taken = max(int.from_bytes(old or b"", "big"), least)
         return (taken + 1).to_bytes(8, "big")
 
     await change_row(kv, key, next_value)

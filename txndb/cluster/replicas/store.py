@@ -76,6 +76,7 @@ from txndb.ranges.state import (
     delete_records,
     delete_state,
     put_absence,
+    read_absence,
 )
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.storage.raftlog import RaftLog
@@ -502,11 +503,12 @@ class Store:
         replica = slot.replica
         if slot.gone or slot.is_replaced or replica.range_id in self._births:
             return False
+        former = self.last_descriptor_of(replica.range_id) or partial
         batch = WriteBatch()
         delete_state(batch, self.engine, replica.range_id)
         if partial is not None:
             delete_records(batch, partial)
-        put_absence(batch, replica.range_id, Absence(replica.replica_id, partial))
+        put_absence(batch, replica.range_id, Absence(replica.replica_id, partial, former=former))
         self.write(batch)
         slot.partial = partial
         replica.lose_state()
@@ -873,6 +875,11 @@ class Store:
         """As the replica here has applied it."""
         slot = self.slots.get(range_id)
         return slot.replica.state.descriptor if slot is not None and slot.replica.state is not None else None
+
+    def last_descriptor_of(self, range_id: RangeId) -> RangeDescriptor | None:
+        """The same, also of a replica that is hollow now."""
+        absence = read_absence(self.engine, range_id)
+        return self.descriptor_of(range_id) if absence is None else absence.former
 
     def descriptors(self) -> list[RangeDescriptor]:
         """The descriptors of all initialised replicas here."""

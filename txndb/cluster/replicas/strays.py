@@ -69,10 +69,9 @@ class Strays:
                 self._node.spawn(self._ask(slot, known), f"stray r{range_id}")
 
     def _known(self, slot: Slot) -> RangeDescriptor | None:
-        """A replica without state knows of its range what routing does."""
-        if slot.replica.state is not None:
-            return slot.replica.state.descriptor
-        return self._node.sender.cache.of_range(slot.replica.range_id)
+        """A replica that never had a state knows of its range what routing does."""
+        range_id = slot.replica.range_id
+        return self._node.store.last_descriptor_of(range_id) or self._node.sender.cache.of_range(range_id)
 
     async def _ask(self, slot: Slot, known: RangeDescriptor) -> None:
         try:
