@@ -88,10 +88,9 @@ class Salvage:
         return found
 
     def elsewhere(self) -> list[RangeDescriptor]:
-        """Ranges without a quorum that have no replica here, as far as this store knows of them."""
-        return [
-            one for one in self._index() if not self._has_quorum(one.config) and not one.replica_on(self.node)
-        ]
+        """Ranges without a quorum that have no state here, as far as this store knows of them."""
+        lost = (one for one in self._index() if not self._has_quorum(one.config))
+        return [one for one in lost if RangeState.load(self._engine, one.range_id) is None]
 
     def recover(self) -> list[RangeId]:
         """Do it; a split in the rest of a log brings another range to recover."""
