@@ -22,6 +22,7 @@ T = TypeVar("T")
 Micro = list[Any]
 """[f, key, value]"""
 _UNDEFINED_TABLE: Final = "42P01"
+_BEFORE_THE_DATABASE: Final = "22023"
 PAST: Final = "BEGIN AS OF SYSTEM TIME '-{}ms'"
 
 
@@ -102,7 +103,7 @@ class Performer:
         try:
             return await client.transaction(body, begin)
         except TxndbError as error:
-            if begin in ("BEGIN", "BEGIN READ ONLY") or error.code != _UNDEFINED_TABLE:
+            if begin in ("BEGIN", "BEGIN READ ONLY") or error.code not in (_UNDEFINED_TABLE, _BEFORE_THE_DATABASE):
                 raise
         await client.leave()
         raise RefusedError("at that moment of the past the tables were not there yet")
