@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from txndb.cluster.replicas.slumber import Slumber
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
 from txndb.ids import NodeId
@@ -79,8 +80,12 @@ class Health:
 
     async def watch(self) -> None:
         """For as long as the node runs."""
+        slumber, present = Slumber(), set[NodeId]()
         while True:
             await asyncio.sleep(LOOK_S)
+            earlier, present = present, self.present()
+            if present == earlier and slumber.skips(self._node.store):
+                continue
             before, self.troubles = self.troubles, self._troubles()
             for name, over in _OVER.items():
                 if self.troubles.get(name) != before.get(name):

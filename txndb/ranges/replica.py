@@ -188,8 +188,9 @@ class Replica:
         """A Raft message from a peer."""
         if isinstance(message, TimeoutNow) and message.payload:
             self.handover = decode_handover(message.payload, message.term + 1)  # valid in that term only
+        slept = self.raft.quiesced
         self.raft.step(message, self._clock.source.monotonic_us())
-        if self.raft.has_ready():
+        if slept or self.raft.has_ready():  # its timers may run again
             self.out.append(RaftReady())
         if self.leaseholder is not None:
             self.leaseholder.on_lease()

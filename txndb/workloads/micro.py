@@ -103,7 +103,10 @@ class Performer:
         try:
             return await client.transaction(body, begin)
         except TxndbError as error:
-            if begin in ("BEGIN", "BEGIN READ ONLY") or error.code not in (_UNDEFINED_TABLE, _BEFORE_THE_DATABASE):
+            if begin in ("BEGIN", "BEGIN READ ONLY") or error.code not in (
+                _UNDEFINED_TABLE,
+                _BEFORE_THE_DATABASE,
+            ):
                 raise
         await client.leave()
         raise RefusedError("at that moment of the past the tables were not there yet")

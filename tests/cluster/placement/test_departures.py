@@ -62,3 +62,20 @@ def test_T1_the_clock_bound_is_raised_without_a_decommissioned_node():
     world.sql("ALTER NODE 4 DECOMMISSION")
     world.until(lambda: world.hosts[4].ready)
     assert world.node(1).clock.error_bound_us > 0
+
+
+def test_the_zone_of_a_dropped_table_keeps_no_node():
+    world = PlaceWorld(4)
+    world.sql("CREATE TABLE u (k int)", "ALTER TABLE u CONFIGURE ZONE USING num_replicas = 4")
+    world.until(lambda: world.sql("SHOW RANGES FROM TABLE u")[0][1] == "/u")
+    assert world.refusal("ALTER NODE 4 DECOMMISSION")[0] == "55000"
+    world.sql("DROP TABLE u", "ALTER NODE 4 DECOMMISSION")
+
+
+def test_nodes_that_stop_together_do_not_pass_their_leases_to_and_fro():
+    world = PlaceWorld(3)
+    nodes = world.running()
+    for host in world.hosts:
+        host.brain.begin(host.brain.node.drain)
+    world.wait(3)
+    assert sum(node.store.elections_won for node in nodes) <= 3

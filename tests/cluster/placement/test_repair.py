@@ -73,3 +73,14 @@ def test_ranges_sleep_while_a_node_is_away_and_catch_it_up_afterwards():
     world.until(lambda: all(world.node(2).store.slots[one].replica.raft.quiesced for one in (2, 3, 4)))
     world.restart(3)
     world.must_be_sound()
+
+
+def test_ranges_that_are_rarely_looked_at_are_repaired_too(monkeypatch):
+    monkeypatch.setattr("txndb.cluster.replicas.slumber.RANGES_A_TURN", 1)
+    monkeypatch.setattr("txndb.cluster.housekeeping.upkeep.Upkeep._collect", lambda self: None)
+    world = PlaceWorld(4, 6, rebalance=False)
+    world.until(lambda: not any(node.store.awake for node in world.running()))
+    world.pause(1)
+    world.until(lambda: len(world.node(4).store.descriptors()) == 6)
+    world.resume(1)
+    world.must_be_sound()

@@ -16,6 +16,7 @@ import contextlib
 from typing import Final
 
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
+from txndb.cluster.replicas.slumber import Slumber
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import META_END, decode_data_key
 from txndb.errors import UnavailableError
@@ -44,6 +45,7 @@ class Growth:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
+        self._slumber = Slumber()
         self._zones = node.policy
         self._weighing = False
         self._newcomer: tuple[Replica, NodeId] | None = None
@@ -51,6 +53,8 @@ class Growth:
 
     def turn(self) -> None:
         """Begin what is due: weighing, and one more replica."""
+        if self._slumber.skips(self._node.store):
+            return
         short: list[tuple[int, int, Replica]] = []
         due = False
         for replica in self._node.store.leaders():

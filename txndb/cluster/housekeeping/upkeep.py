@@ -108,6 +108,12 @@ class Upkeep:
         now_us = self._node.body.time.monotonic_us()
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us
+        self._placement.on_time()
+        if not self._placement.slumber.skips(self._node.store):
+            self._look_at_leaders(now_us, late=late)
+        self._node.sql.on_time()
+
+    def _look_at_leaders(self, now_us: int, *, late: bool) -> None:
         leaders = list(self._node.store.leaders())
         self._look_at_version(leaders)
         for replica in leaders:
@@ -120,8 +126,7 @@ class Upkeep:
                 if leaseholder.state.decisions:
                     self._finish_decisions(replica, now_us)
                 self._close_timestamp(replica, leaseholder)
-        self._placement.on_time(leaders)
-        self._node.sql.on_time()
+        self._placement.look_at(leaders)
 
     def _close_timestamp(self, replica: Replica, leaseholder: Leaseholder) -> None:
         if leaseholder.wants_closing() and self._node.version_in_use >= 3 and self._node.store.has_room:
@@ -258,7 +263,9 @@ class Upkeep:
         node = self._node
         deadline_us = node.body.time.monotonic_us() + LEASES_HANDOVER_US
         while node.body.time.monotonic_us() < deadline_us:
-            if not self._transfer_all(self._clock_watch.serving or node.live_peers):
+            # Nodes that stop together would pass their leases to and fro.
+            unable = {one for one, report in self._placement.roster.reports.items() if not report.able}
+            if not self._transfer_all((self._clock_watch.serving or node.live_peers).keys() - unable):
                 return
             await asyncio.sleep(TICK_S)
 

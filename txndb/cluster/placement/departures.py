@@ -20,6 +20,7 @@ from txndb.cluster.wire.messages import Member
 from txndb.errors import sql_error
 from txndb.ids import NodeId
 from txndb.ranges.descriptor import node_of
+from txndb.sql.catalog.store import descriptor_key
 
 STOPPING_US: Final = 60_000_000
 """A node that has not stopped by then is refused all the same."""
@@ -50,11 +51,14 @@ class Departures:
 
     async def decommission(self, one: NodeId) -> None:
         """Have a node leave for good; to ask again changes nothing."""
+        zoned = sorted(self._node.policy.tables)
+        rows = await self._node.snapshot().get([descriptor_key(table) for table in zoned]) if zoned else []
+        dropped = {table for table, row in zip(zoned, rows, strict=True) if row is None}
 
         def change(policy: Policy) -> Policy:
             if policy.stage(one) is not Stage.ACTIVE:
                 return policy
-            self._must_be_spared(policy, self._member(policy, one).node)
+            self._must_be_spared(policy, self._member(policy, one).node, dropped)
             return replace(policy, stages=policy.stages | {one: Stage.DECOMMISSIONING})
 
         await self._keeper.change(change)
@@ -79,12 +83,13 @@ class Departures:
                 return member
         raise sql_error("42704", f"node {one} does not exist")
 
-    def _must_be_spared(self, policy: Policy, one: NodeId) -> None:
+    def _must_be_spared(self, policy: Policy, one: NodeId, dropped: set[int]) -> None:
+        """The zone of a `dropped` table stays until its rows are collected, and is no reason."""
         views = self._roster.views()
         staying = [
             v for v in views.values() if v.node != one and v.live and policy.stage(v.node) is Stage.ACTIVE
         ]
-        for table_id in (0, *policy.tables):
+        for table_id in (0, *sorted(policy.tables.keys() - dropped)):
             zone = policy.zone_of(table_id)
             count = sum(zone.admits(view.locality) for view in staying)
             if count < zone.num_replicas:

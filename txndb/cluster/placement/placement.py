@@ -15,6 +15,7 @@ from txndb.cluster.placement.roster import Roster
 from txndb.cluster.replicas.consistency import Consistency
 from txndb.cluster.replicas.receiving import SnapshotReceiver
 from txndb.cluster.replicas.sending import SnapshotSender
+from txndb.cluster.replicas.slumber import Slumber
 from txndb.cluster.replicas.strays import Strays
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import PolicyNews, Report
@@ -39,7 +40,9 @@ class Placement:
         self.sender = SnapshotSender(node)
         self.receiver = SnapshotReceiver(node, self.strays)
         self.consistency = Consistency(node)
+        self.slumber = Slumber()
         self._news = True
+        self._report_due = False
         node.questions.answer(SUBJECT, bool, self._inventory)
 
     def _is_on(self) -> bool:
@@ -56,6 +59,7 @@ class Placement:
 
     def _spread_policy(self) -> None:
         self._on_policy()
+        self.slumber.rouse()
         self._news = True
         for peer in self._node.live_peers:
             self._node.send(peer, PolicyNews(self.keeper.policy))
@@ -64,18 +68,27 @@ class Placement:
         """Called many times a second."""
         if (self.mover.go_on() or self._news) and self._is_on():
             self._news = False
+            self.roster.count()
             self.roster.report(list(self.mover.wishes))
             self.mover.survey(list(self._node.store.leaders()))
+        elif self._report_due:
+            self.roster.report(list(self.mover.wishes))
+        self._report_due = False
 
-    def on_time(self, leaders: list[Replica]) -> None:
+    def on_time(self) -> None:
         """Called about once a second."""
         self.receiver.on_time()
+        if self._is_on():
+            self._report_due = True
+            self.keeper.on_time()
+            for silent in self.roster.on_time():
+                self.sender.on_peer_down(silent)
+
+    def look_at(self, leaders: list[Replica]) -> None:
+        """Called after `on_time`, unless `slumber` skips the turn."""
         if not self._is_on():
             return
         self._news = True
-        self.keeper.on_time()
-        for silent in self.roster.on_time():
-            self.sender.on_peer_down(silent)
         self.strays.on_time()
         self.cutter.on_time(leaders)
         self.merger.on_time(leaders)

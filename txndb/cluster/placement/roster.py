@@ -34,6 +34,7 @@ class Roster:
         self._turn_us = node.body.time.monotonic_us()
         self._dead: dict[NodeId, list[NodeId]] = {}
         """With the members that judged so: a node that joins to replace it does not open the case again."""
+        self._counted = (False, 0, 0, 0)
         self.stopping = False
 
     def on_report(self, sender: NodeId, report: Report) -> bool:
@@ -74,12 +75,11 @@ class Roster:
         self._dead = dead
         return away
 
-    def report(self, aligning: list[RangeId]) -> None:
-        """Tell the others."""
-        node, store = self._node, self._node.store
+    def count(self) -> None:
+        """Walk over the replicas here, for the next reports."""
         replicas = leases = load = 0
         receiving = False
-        for slot in store.slots.values():
+        for slot in self._node.store.slots.values():
             replica = slot.replica
             if replica.replica_id in replica.raft.config.voters:
                 replicas += 1
@@ -88,11 +88,14 @@ class Roster:
             if replica.leaseholder is not None:
                 leases += 1
                 load += replica.leaseholder.meter.load
-        able = store.has_room and node.clock.within_bound() and not self.stopping
+        self._counted = (receiving, replicas, leases, load)
+
+    def report(self, aligning: list[RangeId]) -> None:
+        """Tell the others."""
+        node = self._node
+        able = node.store.has_room and node.clock.within_bound() and not self.stopping
         silent = [one for one, us in self._silent_us.items() if us >= node.policy.settings.node_dead_after]
-        report = Report(
-            self._keeper.synced_version, able, receiving, replicas, leases, load, silent, aligning
-        )
+        report = Report(self._keeper.synced_version, able, *self._counted, silent, aligning)
         self.reports[node.node] = report
         for peer in node.live_peers:
             node.send(peer, report)

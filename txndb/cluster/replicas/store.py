@@ -194,6 +194,8 @@ class Store:
         self.clock = clock
         self.node = node
         self.slots: dict[RangeId, Slot] = {}
+        self.awake: dict[Slot, None] = {}
+        """At least those that do not sleep; only they have timers."""
         self._owner = owner
         self._compile = compile_program
         self._raft_options = raft_options
@@ -299,6 +301,7 @@ class Store:
         replica = self._new_replica(self._room, range_id, replica_id, raft, state, self.clock, self._compile)
         slot = Slot(replica, log)
         self.slots[range_id] = slot
+        self.awake[slot] = None
         if raft.has_ready():
             self.mark(replica)
         return slot
@@ -409,6 +412,7 @@ class Store:
             self._mark(slot)
 
     def _mark(self, slot: Slot, output: RaftReady = RaftReady()) -> None:
+        self.awake[slot] = None
         if not slot.marked and not slot.gone:
             slot.marked = True
             self._marked.append(slot)
@@ -554,9 +558,10 @@ class Store:
     def tick(self) -> None:
         """Let every replica's timers pass."""
         now_us = self.clock.source.monotonic_us()
-        for slot in self.slots.values():
+        for slot in list(self.awake):
             raft = slot.replica.raft
-            if raft.quiesced:
+            if raft.quiesced or slot.gone:
+                del self.awake[slot]
                 continue
             for silent in raft.silent(now_us):
                 raft.excuse(silent, now_us, self.body.transport.reachable_us(node_of(silent)))
@@ -889,6 +894,8 @@ class Store:
     def validate(self) -> None:
         """Raise `InternalError` if an invariant does not hold."""
         for slot in self.slots.values():
+            if slot not in self.awake and not slot.replica.raft.quiesced:
+                raise InternalError(f"range {slot.replica.range_id} is awake without timers")
             if slot.installing is None:
                 slot.replica.validate()
         held = sorted((one.start, one.end) for one in self.descriptors())

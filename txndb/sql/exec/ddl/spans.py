@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.encoding.keys import decode_element, decode_table_prefix, index_prefix, prefix_end
+from txndb.encoding.keys import decode_element, decode_table_prefix, encode_int, index_prefix, prefix_end
 from txndb.errors import sql_error
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import TableDesc
@@ -66,12 +66,15 @@ def split_keys(
 
 def key_text(catalog: Catalog, key: bytes) -> str | None:
     """A range boundary for people: NULL at the ends of the key space, `/table/index/values` inside."""
-    place = decode_table_prefix(key)
+    # The border of a zone is the start of a table, and names no index.
+    place = decode_table_prefix(key) or decode_table_prefix(key + encode_int(0))
     if place is None:
         return None if key in (b"", b"\xff") else key.hex()
     table_id, index_id, at = place
     found = catalog.by_id(table_id)
     name = found.name if isinstance(found, TableDesc) else str(table_id)
+    if at > len(key):
+        return f"/{name}"
     parts = [name, str(index_id)]
     if isinstance(found, TableDesc):
         index = next((i for i in (found.primary, *found.indexes) if i.id == index_id), None)
