@@ -44,6 +44,8 @@ LEASE_DRIFT_PERCENT: Final = 10
 APPEND_BYTES_MAX: Final = 1024 * 1024
 APPLY_BYTES_MAX: Final = 4 * 1024 * 1024
 """Committed entries handed over at once."""
+APPLY_ENTRIES_MAX: Final = 64
+"""The same by count: a replica that catches up on small ones would hold its node up for seconds."""
 COMMIT_NOTICE_US: Final = 10_000
 """An idle leader tells followers of a new commit index after this long, when no append carried it."""
 INFLIGHT_APPENDS_MAX: Final = 64

@@ -69,6 +69,7 @@ from typing import Any
 
 from txndb.errors import CorruptionError, InternalError
 from txndb.ids import ReplicaId
+from txndb.limits import APPLY_ENTRIES_MAX
 from txndb.raft import quorum
 from txndb.raft.progress import Progress, State
 from txndb.raft.types import (
@@ -1236,7 +1237,8 @@ class Raft:
         """The next committed entries for the driver to apply."""
         if self._handed == self.commit or self._restoring is not None or self.hollow:
             return ()
-        entries = self.log.entries(self._handed + 1, self.commit + 1, self.options.apply_bytes_max)
+        last = min(self.commit, self._handed + APPLY_ENTRIES_MAX)
+        entries = self.log.entries(self._handed + 1, last + 1, self.options.apply_bytes_max)
         if not entries or entries[0].index != self._handed + 1:
             raise InternalError(f"replica {self.id}: committed entry {self._handed + 1} is not in the log")
         return entries

@@ -1,5 +1,7 @@
 """Snapshots of many pieces: written in place, at a rate, going on where they broke (G8, G9)."""
 
+from itertools import pairwise
+
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
@@ -117,3 +119,22 @@ def test_below_version_3_nobody_is_asked_how_far_a_stream_got(monkeypatch):
     world.hosts[2].kill()
     world._until(lambda: sender.under_way is None)
     assert not asked
+
+
+def test_a_replica_that_catches_up_lets_others_run_in_between():
+    world = PlaceWorld(node_dead_after=60_000_000)
+    world.isolate(3)
+    world.sql(*["UPDATE t SET v = v WHERE k = 1"] * 400)
+    store, counts = world.node(3).store, []
+    pump = store._pump
+
+    def counting():
+        counts.append(store.applied_count)
+        pump()
+        counts.append(store.applied_count)
+
+    store._pump = counting
+    world.rejoin(3)
+    world.must_be_sound()
+    assert counts[-1] - counts[0] >= 400
+    assert max(later - earlier for earlier, later in pairwise(counts)) <= 128

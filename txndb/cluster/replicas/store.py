@@ -30,7 +30,13 @@ from txndb.cluster.replicas.snapshots import IncomingSnapshot
 from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.errors import CorruptionError, InternalError, StoreError, TxndbError
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId
-from txndb.limits import ELECTION_MAX_US, HEARTBEAT_MISSED_US, HEARTBEAT_US, LOG_TRUNCATE_BYTES_MIN
+from txndb.limits import (
+    APPLY_ENTRIES_MAX,
+    ELECTION_MAX_US,
+    HEARTBEAT_MISSED_US,
+    HEARTBEAT_US,
+    LOG_TRUNCATE_BYTES_MIN,
+)
 from txndb.raft.core import Raft
 from txndb.raft.types import (
     KIND_NORMAL,
@@ -679,7 +685,9 @@ class Store:
             replica.leaseholder.on_lease()
         if replica.out:
             self._carry_out(slot)
-        if replica.raft.has_ready():
+        if len(ready.committed) == APPLY_ENTRIES_MAX:
+            self._loop.call_soon(self._mark, slot)  # others first
+        elif replica.raft.has_ready():
             self._mark(slot)
 
     async def flush(self) -> None:
