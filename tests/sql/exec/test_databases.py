@@ -27,3 +27,14 @@ def test_nothing_is_created_in_a_dropped_database() -> None:
         await third.execute("CREATE TABLE orphan (id serial)")
 
     run_async(run())
+
+
+def test_a_template_is_not_left_out_silently() -> None:
+    async def run() -> None:
+        session = await Database().session()
+        await session.execute("CREATE TABLE t (k int)")
+        assert (await error_of(session, "CREATE DATABASE x TEMPLATE defaultdb")).code == "0A000"
+        await session.execute("CREATE DATABASE x TEMPLATE template0")
+        await session.execute("CREATE DATABASE y TEMPLATE x")
+
+    run_async(run())

@@ -627,5 +627,11 @@ async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
         raise sql_error("42P04", f'database "{node.name}" already exists')
     role = find_role(c, next((one.value or "" for one in node.options if one.name == "owner"), ""))
     c.authority.must_be_member(role)
+    template = c.catalog.database(
+        next((one.value or "" for one in node.options if one.name == "template"), "")
+    )
+    if template is not None and c.catalog.contents(template.id):
+        hint = "Use BACKUP DATABASE, and RESTORE with new_db_name."
+        raise sql_error("0A000", "copying a template database is not supported", hint=hint)
     c.apply([DatabaseDesc(await allocate_ids(c.kv, 1), node.name, role.id)])
     return "CREATE DATABASE"
