@@ -84,3 +84,16 @@ def test_ranges_that_are_rarely_looked_at_are_repaired_too(monkeypatch):
     world.until(lambda: len(world.node(4).store.descriptors()) == 6)
     world.resume(1)
     world.must_be_sound()
+
+
+def test_a_node_that_each_copy_fills_up_is_tried_ever_more_rarely(monkeypatch):
+    world = PlaceWorld(4, rebalance=False)
+    small = world.node(4).store
+    monkeypatch.setattr(
+        type(small), "has_room", property(lambda store: store is not small or not store.slots)
+    )
+    monkeypatch.setattr("txndb.raft.core.Raft.may_promote", lambda raft, learner: False)
+    before = world.ranges()[0].next_sequence
+    world.hosts[2].kill()
+    world.wait(60)
+    assert 3 <= world.ranges()[0].next_sequence - before <= 8

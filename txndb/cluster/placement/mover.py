@@ -29,6 +29,10 @@ BALANCE_EVERY_US: Final = 900_000
 """The reports that the next choice rests on must show the last one."""
 SEQUENCES_SPARED: Final = 1_000
 """The last ids of a range's replicas are kept for changes that are needed."""
+SHUNNED_US: Final = 250_000
+DOUBLINGS_MAX: Final = 14
+"""Each learner uses an id up. So a node that keeps failing as one, because the copy fills its disk perhaps, is passed
+over for ever longer: up to about an hour, or until it is restarted."""
 
 
 class Mover:
@@ -44,10 +48,15 @@ class Mover:
         """Where some ranges are to be, whatever the balance."""
         self.changed_count = 0
         self._ended_us = 0
+        self._failures: dict[tuple[NodeId, int], tuple[int, int]] = {}
+        """By node and incarnation: how many learners failed in a row, and until when it gets no other."""
 
     def survey(self, leaders: list[Replica]) -> None:
         """Look at all ranges, and begin what is most urgent."""
         views = self._roster.views()
+        for process, (_, until_us) in self._failures.items():
+            if until_us > self._node.body.time.monotonic_us() and process == self._process(process[0]):
+                views[process[0]].takes = False
         alike: dict[tuple[tuple[NodeId, ...], Zone], Change | None] = {}
         due: list[tuple[tuple[int, ...], Replica, Change]] = []
         for replica in leaders:
@@ -139,9 +148,18 @@ class Mover:
             return
         change = self._wished(here, views, self._choose(here, views, [view]))
         if change is None or change.add != view.node:
-            self._propose(replica, Config(here.config.voters))
+            if self._propose(replica, Config(here.config.voters)) and view.live and not view.takes:
+                self._shun(self._process(view.node))
         elif replica.raft.may_promote(learner):
+            self._failures.pop(self._process(view.node), None)
             self._exchange(replica, change, (learner,))
+
+    def _process(self, node: NodeId) -> tuple[NodeId, int]:
+        return node, next((one.incarnation for one in self._node.all_members() if one.node == node), 0)
+
+    def _shun(self, process: tuple[NodeId, int]) -> None:
+        count = min(self._failures.get(process, (0, 0))[0] + 1, DOUBLINGS_MAX)
+        self._failures[process] = count, self._node.body.time.monotonic_us() + (SHUNNED_US << count)
 
     def _exchange(self, replica: Replica, change: Change, added: tuple[ReplicaId, ...]) -> None:
         old = replica.raft.config.voters

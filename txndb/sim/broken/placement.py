@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from txndb.cluster.placement import choice, mover
 from txndb.cluster.placement.merger import Merger
-from txndb.cluster.replicas.snapshots import OutgoingSnapshot
+from txndb.cluster.replicas.snapshots import OutgoingSnapshot, Pairs
 from txndb.cluster.replicas.strays import Strays
 from txndb.ids import ReplicaId
 from txndb.raft import quorum
@@ -31,21 +32,27 @@ async def _silence_is_proof(self: Strays, slot: Any, known: Any) -> bool:
     return True
 
 
-class _Unpinned:
-    """An engine whose iterators show what is there when they come to it."""
+_sent: Final[WeakKeyDictionary[Engine, dict[tuple[bytes, bytes], Pairs]]] = WeakKeyDictionary()
+
+
+class _Resumed:
+    """An engine that gives the first half of a span as it was in the snapshot before."""
 
     def __init__(self, engine: Engine) -> None:
-        self.get = engine.get
         self._engine = engine
+        self.get = engine.get
 
-    def iterate(self, start: bytes, end: bytes) -> Any:
-        yield from self._engine.iterate(start, end)
+    def iterate(self, start: bytes, end: bytes) -> Pairs:
+        sent, now = _sent.setdefault(self._engine, {}), list(self._engine.iterate(start, end))
+        before, sent[start, end] = sent.get((start, end), now), now
+        rest = now[len(now) // 2 :]
+        return [pair for pair in before if not rest or pair[0] < rest[0][0]] + rest
 
 
 def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to: ReplicaId) -> None:
     """G8: the pieces are not of one index."""
-    unpinned: Any = _Unpinned(engine)
-    _view(self, unpinned, replica, to)
+    resumed: Any = _Resumed(engine)
+    _view(self, resumed, replica, to)
 
 
 def _remove_first(voters: Sequence[choice.View], *rest: Any, balance: bool) -> choice.Change | None:
