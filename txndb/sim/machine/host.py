@@ -231,7 +231,7 @@ class SimHost:
         self.incarnation: Incarnation | None = None
         self.body: SimBody | None = None
         self.brain: Brain | None = None
-        self.ready = False
+        self.ready = self.has_served = False
         self.stopping = False
         """A graceful stop is under way: connections are gone, what statements still raise is nobody's."""
         self.lost = False
@@ -394,7 +394,7 @@ class SimHost:
         except PowerLostError:
             self.power_off()
             return
-        self.ready = True
+        self.ready = self.has_served = True
         self.note("is ready")
         self.on_ready(self)
 

@@ -163,7 +163,7 @@ async def half_lost(scene: Scene) -> None:
         host.disk.wipe()
     scene.note(f"n{host.machine} is left without its {half}")
     host.suspect = True
-    if told or half == "log":
+    if told or (half == "log" and host.has_served):  # a newcomer may have had nothing to lose
         host.damage = f"without its {half}"
     await scene.lasts()
     scene.start(host)
