@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from urllib.request import urlopen
 
 import psycopg
 from run import number, postgresql, replace_between
@@ -161,24 +162,24 @@ def statements(rows: int, many: int) -> list[Statement]:
     ]
 
 
-def terms(cluster: LocalCluster | None) -> dict[int, int]:
-    """Each range's term: one more after an election."""
-    found: dict[int, int] = {}
+def leases_lost(cluster: LocalCluster | None) -> int:
+    """Each costs an election. Those that are handed over, for balance, are not among them."""
+    count = 0
     for node in cluster.nodes if cluster is not None else ():
-        for one in node.status()["ranges"]:
-            found[one["range"]] = max(found.get(one["range"], 0), one["term"])
-    return found
+        with urlopen(f"http://{node.info.http}/metrics") as page:
+            (line,) = (line for line in page if line.startswith(b"txndb_leases_lost_total"))
+        count += int(float(line.split()[-1]))
+    return count
 
 
 def measure(one: Statement, urls: list[str], cluster: LocalCluster | None) -> tuple[float, list[Beside], int]:
     """(seconds, who asked beside it, elections)."""
-    before = terms(cluster)
+    before = leases_lost(cluster)
     with bystanders(urls, one.table) as crew:
         began_s = time.perf_counter()
         one.run(urls[0])
         taken_s = time.perf_counter() - began_s
-    after = terms(cluster)
-    return taken_s, crew, sum(after[number] - term for number, term in before.items())
+    return taken_s, crew, leases_lost(cluster) - before
 
 
 def line(one: Statement, taken_s: float, crew: list[Beside], elections: int, peer_s: float | None) -> str:
