@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from txndb.cluster.placement.inventory import cover_all, ranges_of, take_stock
 from txndb.cluster.placement.keeper import PolicyKeeper
-from txndb.cluster.placement.roster import Roster
+from txndb.cluster.placement.roster import AWAY_US, Roster
 from txndb.cluster.policy import Policy, Stage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
@@ -85,10 +85,9 @@ class Departures:
 
     def _must_be_spared(self, policy: Policy, one: NodeId, dropped: set[int]) -> None:
         """The zone of a `dropped` table stays until its rows are collected, and is no reason."""
-        views = self._roster.views()
-        staying = [
-            v for v in views.values() if v.node != one and v.live and policy.stage(v.node) is Stage.ACTIVE
-        ]
+        # By silence, not by reports: the node that replaces it may have joined this instant.
+        present = [v for v in self._roster.views().values() if self._roster.silent_us(v.node) < AWAY_US]
+        staying = [v for v in present if v.node != one and policy.stage(v.node) is Stage.ACTIVE]
         for table_id in (0, *sorted(policy.tables.keys() - dropped)):
             zone = policy.zone_of(table_id)
             count = sum(zone.admits(view.locality) for view in staying)
