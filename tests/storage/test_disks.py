@@ -179,3 +179,17 @@ def test_a_write_that_was_cut_short_goes_on(tmp_path: Path, monkeypatch: pytest.
     with pytest.raises(OSError, match="full"):
         file.pwrite(b"hello", 3)
     file.close()
+
+
+def test_the_files_beside_are_not_counted_for_every_flush(tmp_path, monkeypatch):
+    """Each commit paid a system call for each of the engine's files."""
+    listed, scandir, now_s = [], os.scandir, 0.0
+    monkeypatch.setattr(os, "scandir", lambda path: listed.append(path) or scandir(path))
+    monkeypatch.setattr("time.monotonic", lambda: now_s)
+    disk = OsDisk(str(tmp_path / "log"), beside=str(tmp_path))
+    for _ in range(100):
+        disk.free_bytes()
+    assert len(listed) == 1
+    now_s += 1
+    disk.free_bytes()
+    assert len(listed) == 2

@@ -7,11 +7,15 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
+import time
 from typing import Final
 
 BESIDE_BYTES_MAX: Final = 1024**3
 """So much is kept free at most for the files beside: RocksDB writes no more anew at a time."""
+BESIDE_AGE_S_MAX: Final = 0.25
+"""How long their size is remembered: every flush of the log asks for room, and they may be thousands."""
 
 
 class OsFile:
@@ -59,6 +63,8 @@ class OsDisk:
     def __init__(self, path: str, beside: str = "") -> None:
         self._path = os.path.abspath(path)
         self._beside = beside
+        self._beside_bytes = 0
+        self._measured_s = -math.inf
         if not os.path.isdir(self._path):
             os.makedirs(self._path, mode=0o700, exist_ok=True)
             sync_directory(os.path.dirname(self._path))
@@ -82,8 +88,11 @@ class OsDisk:
         sync_directory(self._path)
 
     def free_bytes(self) -> int:
+        now_s = time.monotonic()
+        if not 0 <= now_s - self._measured_s < BESIDE_AGE_S_MAX:
+            self._beside_bytes, self._measured_s = min(self._size_beside(), BESIDE_BYTES_MAX), now_s
         stat = os.statvfs(self._path)
-        return stat.f_bavail * stat.f_frsize - min(self._size_beside(), BESIDE_BYTES_MAX)
+        return stat.f_bavail * stat.f_frsize - self._beside_bytes
 
     def _size_beside(self) -> int:
         if not self._beside:
