@@ -311,3 +311,12 @@ def test_d9_a_name_looked_up_after_the_lease_has_moved_on_is_compared_too(
     with pytest.raises(SqlError, match='"u" already exists'):
         world.finish(first)
     assert world.at(3, "SELECT b FROM u") == [(2,)]
+
+
+def test_d9_a_migration_does_not_pay_for_versions_that_nobody_uses(world):
+    """Each DDL went through the leases of all versions of the last seconds."""
+    reader = world.connect(1)
+    world.execute(reader, "BEGIN READ ONLY", "SELECT * FROM t")
+    world.at(1, *(f"CREATE TABLE m{n} (k INT PRIMARY KEY)" for n in range(12)))
+    assert len(world.node(1).sql.leases._leases(catalogleases.NUMBER_MAX)) <= 4
+    assert world.execute(reader, "SELECT * FROM other") == [(1, 10)]

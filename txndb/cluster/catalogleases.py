@@ -39,6 +39,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -137,7 +138,7 @@ _decode_message: Callable[[bytes], Revoke | Returned | Change | InUse] = msgspec
 class HeldLease:
     """The node's lease in memory, shared by its users."""
 
-    __slots__ = ("catalog", "ended", "not_after", "not_before", "number", "used_us", "users")
+    __slots__ = ("__weakref__", "catalog", "ended", "not_after", "not_before", "number", "used_us", "users")
 
     def __init__(self, catalog: Catalog, number: int, not_before: Timestamp, not_after: Timestamp) -> None:
         self.catalog = catalog
@@ -241,8 +242,9 @@ class NodeLeases:
         """The highest timestamp of a user that did no commit wait, or whose outcome is unknown (D4)."""
         self._asked_back = 0
         """The highest number asked for (D5)."""
-        self._superseded: list[HeldLease] = []
-        """Leases of earlier versions that have not run out: snapshots may use what has not changed since (D9)."""
+        self._superseded: WeakKeyDictionary[HeldLease, dict[UserLease, None]] = WeakKeyDictionary()
+        """Leases of earlier versions that have not run out: snapshots may use what has not changed since (D9). None
+        gets a new share, so each is forgotten with its last one. The values keep those of read-write transactions."""
         self._changing: dict[Use, tuple[int, Timestamp]] = {}
         """What DDL changes: up to which number leases end for it, also one that is still being taken (D5), and when."""
         self._leaving: list[HeldLease] = []
@@ -473,7 +475,7 @@ class NodeLeases:
         before, self._held = self._held, HeldLease(catalog, row.number, at, row.expiry)
         self._end_what_changes(self._held)
         if before is not None:
-            self._superseded.append(before)
+            self._superseded[before] = before.users
             self._carry_over(before, self._held)
 
     def _was_asked_back(self, number: int) -> bool:
@@ -514,7 +516,8 @@ class NodeLeases:
 
     def _forget_superseded(self) -> None:
         earliest = self._node.clock.earliest()
-        self._superseded = [lease for lease in self._superseded if lease.not_after >= earliest]
+        for lease in [lease for lease in self._superseded if lease.not_after < earliest]:
+            del self._superseded[lease]
 
     # -- being asked ---------------------------------------------------------------------------------------
 
@@ -565,8 +568,9 @@ class NodeLeases:
         if self._held is not None and self._held.number <= self._asked_back:
             self._leaving.append(self._held)
             self._held = None
-        self._leaving += [lease for lease in self._superseded if lease.number <= self._asked_back]
-        self._superseded = [lease for lease in self._superseded if lease.number > self._asked_back]
+        for lease in [lease for lease in self._superseded if lease.number <= self._asked_back]:
+            self._leaving.append(lease)
+            del self._superseded[lease]
         used_ts = await self._unused(number, age, ddl, None)
         self._cap(number, used_ts)
         self._leaving = [lease for lease in self._leaving if lease.number > number]

@@ -182,6 +182,8 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag=14):
     """The true descriptor of the range that holds `key`, and its size."""
 
     key: bytes
+    measure: bool = True
+    """Whether to look at the data for the size, which takes milliseconds. If not, the size may be too low."""
 
 
 class TransferLease(msgspec.Struct, frozen=True, array_like=True, tag=15):

@@ -1077,7 +1077,7 @@ class Leaseholder:
         descriptor = self.state.descriptor
         if not descriptor.contains(request.key):
             return api.Moved([descriptor])
-        size = sum(self.state.engine.approximate_bytes(start, end) for start, end in self.state.spans()[-1:])
+        size = self.state.engine.approximate_bytes(*self.state.spans()[-1]) if request.measure else 0
         return api.Description(
             descriptor, self.state.replica_id, max(size, self.state.weight_bytes), self.meter.load
         )

@@ -239,10 +239,10 @@ class Sender:
             if not await self._correct(route, response, deadline_us):
                 return response if sending is not None else raise_refused(response)
 
-    async def describe(self, key: bytes, deadline_us: int) -> api.Description:
+    async def describe(self, key: bytes, deadline_us: int, *, measure: bool = True) -> api.Description:
         """The range that holds `key`, by its leaseholder's word."""
         while True:
-            response = await self.send(key, api.Describe(key), deadline_us)
+            response = await self.send(key, api.Describe(key, measure), deadline_us)
             if isinstance(response, api.Description):
                 self.cache.insert(response.descriptor, response.leaseholder)
                 return response

@@ -178,7 +178,7 @@ class Growth:
         node = self._node
         deadline_us = node.sender.deadline_us()
         if (await node.sender.route(cut, deadline_us)).start == cut:
-            found = (await node.sender.describe(cut, deadline_us)).descriptor
+            found = (await node.sender.describe(cut, deadline_us, measure=False)).descriptor
             if found.start == cut and (loose or not found.loose):
                 return
         right_id = await self._new_range_id()

@@ -92,7 +92,7 @@ class Control:
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
         sender, views, found = self._node.sender, self._placement.roster.views(), []
         while start < end:
-            told = await sender.describe(start, sender.deadline_us())
+            told = await sender.describe(start, sender.deadline_us(), measure=False)
             found.append(shape_of(told.descriptor, node_of(told.leaseholder), self._node.policy, views))
             start = told.descriptor.end
         return found

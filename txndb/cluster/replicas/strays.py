@@ -88,7 +88,9 @@ class Strays:
 
     async def _is_out(self, slot: Slot, known: RangeDescriptor) -> bool:
         sender = self._node.sender
-        answer: api.Description = await sender.describe(known.start, sender.deadline_us(ASKING_US))
+        answer: api.Description = await sender.describe(
+            known.start, sender.deadline_us(ASKING_US), measure=False
+        )
         if answer.descriptor.range_id == known.range_id:
             return answer.descriptor.has_removed(slot.replica.replica_id)
         return answer.descriptor.has_swallowed(known)

@@ -131,7 +131,7 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         **roles.MAKERS,
         **inforights.MAKERS,
         "pg_aggregate": lambda view: (*builtins.pg_aggregate(view), *stored_aggregates(builtins, view)),
-        "pg_proc": lambda view: (*builtins.pg_proc(view), *stored_procs(view)),
+        "pg_proc": stored_procs,
         "pg_type": builtins.pg_type,
     }
     relations = read_relations()
@@ -141,7 +141,10 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         maker = session_maker or makers.get(relation.name)
         if maker is not None and relation.schema == "information_schema":
             maker = partial(inforights.accessible, maker)
-        table = virtual_table(relation, relations, maker, per_session=session_maker is not None)
+        built_in = builtins.pg_proc if relation.name == "pg_proc" else tuple
+        table = virtual_table(
+            relation, relations, maker, per_session=session_maker is not None, built_in=built_in
+        )
         tables.append(msgspec.structs.replace(table, of_cluster=relation.name in activity.MAKERS))
     return (
         tables,

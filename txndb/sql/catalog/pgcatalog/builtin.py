@@ -221,7 +221,7 @@ class Builtins:
         found = self.by_name.get(name)
         return found[0].oid if found else 0
 
-    def pg_proc(self, view: View) -> Iterator[Row]:
+    def pg_proc(self) -> Iterator[Row]:
         """Functions."""
         for f in self.functions:
             yield {

@@ -13,7 +13,7 @@ Invariants
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from functools import lru_cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -103,24 +103,31 @@ def _no_rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
 
 
 def virtual_table(
-    relation: Relation, relations: tuple[Relation, ...], maker: Maker | None, *, per_session: bool = False
+    relation: Relation,
+    relations: tuple[Relation, ...],
+    maker: Maker | None,
+    *,
+    per_session: bool = False,
+    built_in: Callable[[], Iterable[Row]] = tuple,
 ) -> VirtualTable:
-    """The relation as a virtual table; without a maker it is empty. `per_session` rows are made for each scan."""
+    """The relation as a virtual table; without a maker it is empty. `per_session` rows are made for each scan.
+    `built_in` rows come first; they are the same in every version of the catalogue, and are made once."""
     columns = (*relation.columns, _TABLEOID) if relation.kind == "r" else relation.columns
     if maker is None:
         return VirtualTable(relation.name, relation.schema, columns, _no_rows, relation.oid)
     pack = packer(relation)
     make = maker
+    constant = cache(lambda: [pack(row) for row in built_in()])
 
     def rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
         if per_session:
-            return [pack(row) for row in make(View(catalog, info, relations))]
+            return constant() + [pack(row) for row in make(View(catalog, info, relations))]
         key = ("pgcatalog", relation.oid, info.database_id, relation.schema != "pg_catalog" and info.role_id)
         kept: Any = catalog.derived.get(key)
         if kept is None:
             noted: set[Use] = set()
             view = View(catalog.noting(noted), info, relations)
-            kept = catalog.derived[key] = ([pack(row) for row in make(view)], frozenset(noted))
+            kept = catalog.derived[key] = (constant() + [pack(row) for row in make(view)], frozenset(noted))
         made, uses = kept
         catalog.note(uses)
         return made  # type: ignore[no-any-return]
