@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, given, settings, strategies
 
 from txndb.testing.cluster import free_port as free_port
 
@@ -26,6 +26,7 @@ BOUND_S = 60
 def pytest_configure() -> None:
     """Let Ctrl-C reach what tests start: a shell's background jobs ignore it, and their children with them."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    gc.set_threshold(50_000)  # as in a node
     # How long one example takes says how busy the machine is; whole tests have their bound.
     settings.register_profile("suite", deadline=None, suppress_health_check=[HealthCheck.too_slow])
     settings.load_profile("suite")
@@ -38,6 +39,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish() -> None:
     """Simulated worlds collect garbage often: what all tests have imported need not be looked at each time."""
+    # Hypothesis's first run asks the collector who holds its generator, and would not be told of what is frozen.
+    given(strategies.none())(lambda _: None)()
     gc.collect()
     gc.freeze()
 

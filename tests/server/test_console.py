@@ -97,14 +97,16 @@ def test_an_operator_looks_around_and_loses_two_nodes(browser, tmp_path):
             browser.save_screenshot(picture)
         look_at_work(browser, cluster, home)
         assert browser.get_log("browser") == []
-        with pytest.raises(HTTPError, match="403"):
+        with pytest.raises(HTTPError, match="403") as refused:
             urlopen(Request(home, headers={"Host": "elsewhere.example"}))
+        refused.value.close()
         browser.get(home + "ranges")
         for node in cluster.nodes[1:]:
             node.kill()
         shows(browser, "not serving", "1, 2 (away), 3 (away)")
-        with pytest.raises(HTTPError, match="503"):
+        with pytest.raises(HTTPError, match="503") as refused:
             urlopen(home + "healthz")
+        refused.value.close()
 
 
 def test_a_simulated_run_is_drawn_and_stays_the_same_run(browser, tmp_path):

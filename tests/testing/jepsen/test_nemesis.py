@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -93,6 +94,25 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
     return effects
 
 
+def go_on_until_each_has_ended(kinds, monkeypatch):
+    """How many faults fit into a run's seconds depends on the machine."""
+    left, none_left = set(kinds), threading.Event()
+    end, stop = nemesis.Journal.end, nemesis.Nemesis.stop
+
+    def on_end(journal, happening):
+        end(journal, happening)
+        left.discard(happening.kind)
+        if not left:
+            none_left.set()
+
+    def stop_later(self):
+        none_left.wait(90)
+        stop(self)
+
+    monkeypatch.setattr(nemesis.Journal, "end", on_end)
+    monkeypatch.setattr(nemesis.Nemesis, "stop", stop_later)
+
+
 def jepsen(directory: Path, workload: str, kinds: str, nodes: int, seconds: int) -> tuple[int, Any]:
     """The exit status and the report of a run with one round."""
     arguments = ["--workload", workload, "--nemesis", kinds, "--nodes", str(nodes), "--seconds", str(seconds)]
@@ -103,18 +123,19 @@ def jepsen(directory: Path, workload: str, kinds: str, nodes: int, seconds: int)
 
 @pytest.mark.process
 @pytest.mark.parametrize(
-    "workload, kinds, seconds",
+    "workload, kinds",
     [
-        ("bank", ("disk-full", "membership", "term", "partition", "loss", "clock"), 10),
-        ("append", ("clock-beyond",), 4),
+        ("bank", ("disk-full", "membership", "term", "partition", "loss", "clock")),
+        ("append", ("clock-beyond",)),
     ],
 )
 def test_a_nemesis_does_harm_and_nothing_wrong_comes_of_it(
-    tmp_path: Path, seen: dict[str, float], workload: str, kinds: tuple[str, ...], seconds: int
+    tmp_path: Path, seen: dict[str, float], workload: str, kinds: tuple[str, ...], monkeypatch
 ) -> None:
     if missing := unavailable([*kinds, "loss"]):  # partitions are seen in namespaces only, as losses are
         pytest.skip("; ".join(missing.values()))
-    code, report = jepsen(tmp_path, workload, ",".join(kinds), 3, seconds)
+    go_on_until_each_has_ended(kinds, monkeypatch)
+    code, report = jepsen(tmp_path, workload, ",".join(kinds), 3, 4)
     assert code == 0, [(one["failure"], one["violations"]) for one in report["rounds"]]
     assert report["operations"]["ok"] > 20 and set(report["faults"]) == set(kinds)
     story = (tmp_path / f"01-{workload}" / "nemesis.jsonl").read_text()
