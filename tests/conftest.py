@@ -38,9 +38,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Simulated worlds collect garbage often: what all tests have imported need not be looked at each time."""
-    # Hypothesis's first run asks the collector who holds its generator, and would not be told of what is frozen.
+    """Hypothesis's first run asks the collector who holds its generator, and would not be told of what is frozen."""
     given(strategies.none())(lambda _: None)()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def older_objects_are_frozen() -> None:
+    """Simulated worlds collect garbage often: what other tests have imported or cached need not be looked at."""
     gc.collect()
     gc.freeze()
 

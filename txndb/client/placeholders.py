@@ -8,13 +8,14 @@ from functools import lru_cache
 from typing import Any, Final
 
 from txndb.client.errors import ProgrammingError
+from txndb.lexical import DOLLAR_QUOTE, IN_WORD, WORD
 
 Parameters = Sequence[Any] | Mapping[str, Any]
 
 _PIECE: Final = re.compile(
-    r"""
+    rf"""
     (?P<skip> \b[eE]'(?:[^'\\]|\\.|'')*' | '(?:[^']|'')*' | "(?:[^"]|"")*"
-        | \$(?P<tag>[A-Za-z_][A-Za-z_0-9]*|)\$ .*? \$(?P=tag)\$ | --[^\r\n]* | /\*.*?\*/ )
+        | (?<!{IN_WORD})(?P<tag>{DOLLAR_QUOTE}) .*? (?P=tag) | --[^\r\n]* | /\*.*?\*/ )
     | (?P<escape> %% )
     | %\((?P<name>[^)]+)\)s
     | (?P<format> %s )
@@ -104,6 +105,6 @@ def arrange(sources: tuple[str | None, ...], parameters: Parameters) -> Sequence
 
 def call_of(name: str, count: int) -> str:
     """The query that calls a function with so many parameters; question marks are understood in both styles."""
-    if re.fullmatch(r'(?:(?:\w+|"[^"%]+")\.)?(?:\w+|"[^"%]+")', name) is None:
+    if re.fullmatch(rf'(?:(?:{WORD}|"[^"%]+")\.)?(?:{WORD}|"[^"%]+")', name) is None:
         raise ProgrammingError(f"{name!r} is not the name of a function")
     return f"SELECT * FROM {name}({', '.join('?' * count)})"

@@ -5,6 +5,7 @@ Heavy imports happen inside the commands: `txndb --help` answers at once, and a 
 
 from __future__ import annotations
 
+import gc
 import sys
 from pathlib import Path
 from typing import Final, NoReturn
@@ -13,6 +14,7 @@ import click
 
 from txndb.server.lazygroup import Commands, LazyGroup
 
+GC_THRESHOLDS: Final = (50_000, 20, 50)
 COMMANDS: Final[Commands] = {
     "start": ("txndb.server.cli", "start", "Start a node."),
     "demo": (
@@ -94,6 +96,7 @@ def start(
     hold_version: int | None,
 ) -> None:
     """Run a node. The first one, without --join, founds a new cluster."""
+    gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
     from txndb.errors import TxndbError
     from txndb.server.config import (
         ServerConfig,

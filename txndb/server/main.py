@@ -55,7 +55,6 @@ EXIT_OK: Final = 0
 EXIT_CANNOT_START: Final = 1
 EXIT_INTERRUPTED: Final = 130
 SWITCH_INTERVAL_S: Final = 0.0005
-GC_THRESHOLDS: Final = (50_000, 20, 50)
 FAREWELL_S: Final = 1.0
 
 
@@ -227,7 +226,7 @@ class NodeProcess:
         return await self._bind("http", listener, self._http.start)
 
     async def _bind(self, name: str, listener: Listener, start: Callable[[str, int], Awaitable[int]]) -> str:
-        """Start a listener; its address. A default port that is taken gives way to a free one."""
+        """Start a listener; its address. If a default port is taken, a free one is used."""
         given = [listener.port] if listener.port else []
         ports = given if given and not listener.fallback else [*given, *lasting_ports(), 0]
         while True:
@@ -296,9 +295,8 @@ def errno_text(error: OSError) -> str:
 def tune_interpreter() -> None:
     """After the start: what exists now stays, so no collection looks at it again."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    gc.collect()
+    gc.collect(0)
     gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
 
 
 async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> None:

@@ -10,15 +10,17 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from txndb.lexical import DOLLAR_QUOTE, IN_WORD, LETTER_OR_DIGIT
+
 VARIABLE: Final = r""":(?:\w+|'\w+'|"\w+")"""
 _PIECE: Final = re.compile(
     rf"""
     (?P<skip> [eE]'(?:[^'\\]|\\.|'')*+' | '(?:[^']|'')*' | "(?:[^"]|"")*" | --[^\r\n]*
-        | \$(?P<tag>[A-Za-z_][A-Za-z_0-9]*|)\$ .*? \$(?P=tag)\$ | (?![eE]')\w[\w$]* | :: | [()] )
+        | (?P<tag>{DOLLAR_QUOTE}) .*? (?P=tag) | (?![eE]'){LETTER_OR_DIGIT}{IN_WORD}* | :: | [()] )
     | (?P<variable> {VARIABLE} )
     | (?P<command> \\ )
     | (?P<comment> /\* )
-    | (?P<open> [eE]?' | " | \$(?:[A-Za-z_][A-Za-z_0-9]*|)\$ )
+    | (?P<open> [eE]?' | " | {DOLLAR_QUOTE} )
     | (?P<end> ; )
     """,
     re.VERBOSE | re.DOTALL,

@@ -14,6 +14,7 @@ from typing import Final, Literal
 import msgspec
 
 from txndb.errors import TxndbError
+from txndb.lexical import IDENTIFIER
 from txndb.sql.catalog.descriptors import Descriptor
 from txndb.sql.catalog.names import quote_identifier, split_name
 from txndb.sql.catalog.snapshot import Catalog
@@ -27,8 +28,7 @@ PUBLIC: Final = ("public",)
 SELECT: Final = "SELECT "
 """Makes a statement of an expression."""
 
-_PART: Final = r'(?:[A-Za-z_\u0080-\U0010ffff][\w$]*|"(?:[^"]|"")+")'
-_NAME: Final = re.compile(rf"{_PART}(?:\s*\.\s*{_PART})*")
+_NAME: Final = re.compile(rf"{IDENTIFIER}(?:\s*\.\s*{IDENTIFIER})*")
 _STRING: Final = re.compile(r"'(?>[^']|'')*+'")
 
 Kind = Literal["relation", "regclass", "type", "function"]

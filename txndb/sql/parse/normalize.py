@@ -26,6 +26,7 @@ from decimal import Decimal
 from typing import Final, NamedTuple
 
 from txndb import limits
+from txndb.lexical import IN_WORD, WORD
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import number
 from txndb.sql.parse.tokens import CONTINUATION_RE
@@ -70,19 +71,18 @@ class Normalized(NamedTuple):
         return position - shift if position else 0
 
 
-_WORD_RE: Final = re.compile(r"[A-Za-z0-9_$\x80-\U0010ffff]")
-_WORD = r"[A-Za-z_\x80-\U0010ffff][A-Za-z0-9_$\x80-\U0010ffff]*+"
+_WORD_RE: Final = re.compile(IN_WORD)
 _TOKEN: Final = re.compile(
     rf"""[ \t\n\r\f\v]*+(?:
-      ({_WORD})(?!'|&['"])                                  # 1 word
+      ({WORD})(?!'|&['"])                                   # 1 word
     | '([^']*(?:''[^']*)*)'                                 # 2 string
-    | ((?:\d+(?:\.(?!\.)\d*)?|\.\d+)(?:[eE][+-]?\d+)?)(?![A-Za-z_0-9$\x80-\U0010ffff])  # 3 number
+    | ((?:\d+(?:\.(?!\.)\d*)?|\.\d+)(?:[eE][+-]?\d+)?)(?!{IN_WORD})  # 3 number
     | ([(),;\[])                                            # 4 punctuation
     | \$(\d+)                                               # 5 parameter
     | ("[^"]*")                                             # 6 quoted identifier, or a piece of one
     | (\Z|--[^\n\r]*|/\*(?:[^*/]|\*(?!/)|/(?!\*))*\*/)  # 7 trivia
     | (::)                                                  # 8 cast
-    | (/\*|[$'"A-Za-z0-9_\x80-\U0010ffff])                  # 9 what this scan does not follow
+    | (/\*|['"]|{IN_WORD})                                  # 9 what this scan does not follow
     | (.)                                                   # 10 an operator's character, a dot
     )""",
     re.VERBOSE | re.DOTALL,

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from txndb import limits
 from txndb.errors import SqlError, sql_error
+from txndb.lexical import DOLLAR_QUOTE, WORD
 from txndb.sql.parse.keywords import KEYWORDS
 
 T = TypeVar("T")
@@ -37,10 +38,9 @@ class Token(NamedTuple):
     end: int
 
 
-_WORD = r"[A-Za-z_\x80-\U0010ffff][A-Za-z0-9_$\x80-\U0010ffff]*"
 _MASTER: Final = re.compile(
     rf"""(?:[ \t\n\r\f\v]+|--[^\n\r]*)*(?:
-      ((?!(?:[eEbBxXnN]|[uU]&)'|[uU]&")  {_WORD})      # 1 word
+      ((?!(?:[eEbBxXnN]|[uU]&)'|[uU]&")  {WORD})       # 1 word
     | ([(),;\[\]])                                     # 2 punctuation
     | ((?:\d+(?:\.(?!\.)\d*)?|\.\d+)(?:[eE][+-]?\d+)?) # 3 number
     | ('[^']*(?:''[^']*)*')                            # 4 plain string
@@ -53,13 +53,13 @@ _MASTER: Final = re.compile(
     )""",
     re.VERBOSE | re.DOTALL,
 )
-_WORD_RE: Final = re.compile(_WORD)
+_WORD_RE: Final = re.compile(WORD)
 _SPACE_RE: Final = re.compile(r"[ \t\n\r\f\v]+")
 _LINE_COMMENT_RE: Final = re.compile(r"--[^\n\r]*")
 CONTINUATION_RE: Final = re.compile(r"(?:[ \t\f\v]|--[^\n\r]*)*[\n\r](?:[ \t\n\r\f\v]|--[^\n\r]*)*'")
 _QUOTED_RE: Final = re.compile(r"[^']*(?:''[^']*)*'")
 _ESCAPED_RE: Final = re.compile(r"[^'\\]*(?:(?:''|\\.)[^'\\]*)*'", re.DOTALL)
-_DOLLAR_RE: Final = re.compile(r"\$(?:[A-Za-z_\x80-\U0010ffff][A-Za-z0-9_\x80-\U0010ffff]*)?\$")
+_DOLLAR_RE: Final = re.compile(DOLLAR_QUOTE)
 _COMMENT_EDGE_RE: Final = re.compile(r"/\*|\*/")
 _PUNCTUATION: Final = {
     "(": "LPAR",

@@ -16,6 +16,7 @@ from typing import Final, Protocol
 import msgspec
 
 from txndb.errors import TxndbError
+from txndb.lexical import IN_WORD
 from txndb.sql.catalog.descriptors import ViewDesc
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.rights.authority import Authority
@@ -26,7 +27,7 @@ from txndb.sql.plan.scope import Scope, ScopeColumn, Statement
 
 _QUOTED: Final = re.compile(r"'(?>[^']|'')*+'")
 
-_TABLE: Final = re.compile(r"table(?![\w$])", re.IGNORECASE)
+_TABLE: Final = re.compile(rf"table(?!{IN_WORD})", re.IGNORECASE)
 _STAR: Final = re.compile(r'(?:"(?:[^"]|"")*"|[^*"])*\*')
 
 

@@ -5,14 +5,15 @@ from __future__ import annotations
 import re
 from typing import Final
 
-_LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
+from txndb.lexical import DOLLAR_QUOTE, WORD
+
 _ESCAPED: Final = r"'(?:[^'\\]++|\\.?)*+'?"
 _NEXT_LINE: Final = r"[ \t\f\v]*+(?:--[^\n\r]*+)?[\n\r](?:\s++|--[^\n\r]*+)*"
 """Between the parts of a string that is continued."""
 _PIECE: Final = re.compile(
     rf"""(?P<hidden>--[^\n\r]*+|/\*|[eE]{_ESCAPED}(?:(?:{_NEXT_LINE})?{_ESCAPED})*|(?:'[^']*+'?)++"""
-    rf"""|(?P<tag>\$(?:[{_LETTER}][{_LETTER}0-9]*+)?\$).*?(?:(?P=tag)|\Z)|[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)"""
-    rf"""|"[^"]*+"|\$[0-9]++|[{_LETTER}][{_LETTER}0-9$]*+|\s++|.""",
+    rf"""|(?P<tag>{DOLLAR_QUOTE}).*?(?:(?P=tag)|\Z)|[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)"""
+    rf"""|"[^"]*+"|\$[0-9]++|{WORD}|\s++|.""",
     re.DOTALL | re.ASCII,
 )
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from txndb.errors import TxndbError, sql_error
+from txndb.lexical import IDENTIFIER
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import quote_identifier
@@ -28,8 +29,7 @@ from txndb.sql.plan.scope import Scope, Statement
 
 _SELECT: Final = "SELECT "
 _QUOTED: Final = re.compile(r"'(?>[^']|'')*+'")
-_PART: Final = r'(?:[A-Za-z_\u0080-\U0010ffff][\w$]*|"(?:[^"]|"")+")'
-DOTTED_NAME: Final = re.compile(rf"(?:{_PART}\s*\.\s*)*({_PART})")
+DOTTED_NAME: Final = re.compile(rf"(?:{IDENTIFIER}\s*\.\s*)*({IDENTIFIER})")
 """A name as it is written; its last part."""
 
 

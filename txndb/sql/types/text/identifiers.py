@@ -6,9 +6,10 @@ import re
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.lexical import WORD
 
 _QUOTED: Final = re.compile(r'"((?:[^"]|"")*)"')
-_PLAIN: Final = re.compile(r"[^\W\d][\w$]*")
+_PLAIN: Final = re.compile(WORD)
 _ESCAPE: Final = re.compile(
     r"\\(?:(\\)|([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|)"
 )
@@ -28,7 +29,7 @@ def parse_ident(text: str, strict: bool = True) -> list[str]:
             parts.append(quoted[1].replace('""', '"'))
             at = quoted.end()
         elif plain is not None:
-            parts.append(plain[0].lower())
+            parts.append(plain[0].encode().lower().decode())  # only ASCII is folded
             at = plain.end()
         else:
             detail = "String has unclosed double quotes." if text[at : at + 1] == '"' else ""
