@@ -76,6 +76,7 @@ def test_G13_the_last_node_is_recovered_and_the_lost_ones_stay_out(cluster):
     assert "nothing to recover" in node(*recover, "2", "--yes")
     told = node(*recover, "2,3")
     assert told.count("may be missing") == 2 and "Nothing was changed" in told
+    assert told.count("Sequences may have fallen back") == 1
     assert "Ranges recovered: 2" in node(*recover, "2,3", "--yes")
     assert "nothing to recover" in node(*recover, "2,3", "--yes")
     cluster.restart(first)

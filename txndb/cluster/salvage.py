@@ -26,12 +26,16 @@ from txndb.raft.types import KIND_CONFIG, Config
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.leaseholder import NEWEST
 from txndb.ranges.state import RangeState, Verdict
+from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, encode_counter
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.txn.routing import decode_descriptor
 
 LEAP: Final = 1_000_000
 SEQUENCES_LEFT_OUT: Final = 16
+NUMBERS_LEFT_OUT: Final = {NEXT_ID_KEY: 1_000_000, ROWID_KEY: 1 << 40}
+"""Other ranges may hold rows under numbers whose taking was lost. Were these given out again, a new table would show a
+lost one's rows, and a new row would take the hidden key of an old one."""
 
 
 class Finding(NamedTuple):
@@ -148,6 +152,11 @@ class Salvage:
                 raise StoreError(f"range {state.range_id} was merged with one that this store does not hold")
         alone = state.descriptor.with_config(Config((state.replica_id,)))
         batch = WriteBatch()
+        for key, count in NUMBERS_LEFT_OUT.items():
+            if alone.contains(key):
+                stored, _ = mvcc.get(self._engine, key)
+                taken = decode_counter(stored) if stored else 0
+                mvcc.put(batch, key, state.max_applied_ts, encode_counter(taken + count))
         sequence = alone.next_sequence + SEQUENCES_LEFT_OUT
         state.redescribe(batch, replace(alone, generation=alone.generation + LEAP, next_sequence=sequence))
         self._engine.write(batch)

@@ -93,6 +93,8 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
 
 def _tell(salvage: Salvage) -> bool:
     """Whether there is anything to do."""
+    from txndb.sql.catalog.store import NEXT_ID_KEY
+
     findings = salvage.findings()
     for one in findings:
         newest = datetime.fromtimestamp(physical_us(one.newest_ts) / 1e6, UTC)
@@ -103,6 +105,10 @@ def _tell(salvage: Salvage) -> bool:
         if one.unapplied_count or one.prepared_count:
             click.echo(
                 f"  Entries taken as committed: {one.unapplied_count}. Undecided transactions: {one.prepared_count}."
+            )
+        if one.descriptor.contains(NEXT_ID_KEY):
+            click.echo(
+                "  Sequences may have fallen back: set each above its column's highest value with setval()."
             )
         if one.left_because:
             click.echo(f"  Not recovered here: {one.left_because}.")
