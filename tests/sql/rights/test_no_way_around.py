@@ -100,12 +100,14 @@ def test_a_superusers_view_or_function_lends_no_past_definition(root, keeper, an
     root.execute(
         "CREATE VIEW ann.above AS TABLE w; CREATE VIEW ann.beside AS TABLE t;"
         "GRANT SELECT ON ann.above, ann.beside TO ann;"
-        "CREATE FUNCTION ann.f() RETURNS SETOF t SECURITY DEFINER LANGUAGE sql AS 'TABLE ann.ABOVE'"
+        "CREATE FUNCTION ann.f() RETURNS SETOF t SECURITY DEFINER LANGUAGE sql AS 'TABLE ann.ABOVE';"
+        "CREATE FUNCTION ann.g() RETURNS SETOF t SECURITY DEFINER LANGUAGE plpgsql"
+        " AS $$ BEGIN RETURN QUERY EXECUTE 'TABLE ann.ab' || 'ove'; END $$"
     )
     then = f"AS OF SYSTEM TIME '{rows(root, 'SELECT now()')[0][0]}'"
     keeper.execute("CREATE OR REPLACE VIEW w AS SELECT * FROM t WHERE k = 1")
     assert rows(ann, f"SELECT k FROM beside {then}") == [(1,), (2,)]
-    for name in ("above", "f()"):
+    for name in ("above", "f()", "g()"):
         assert is_denied(ann, f"SELECT v FROM {name} {then}")
 
 

@@ -64,11 +64,11 @@ def _is_outdated(was: Descriptor, now: Descriptor | None) -> bool:
 
 
 def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | FunctionDesc) -> bool:
-    """Of a quoted body only the words are known."""
+    """Of a quoted body only the words are known, and with EXECUTE it can name anything."""
     if isinstance(above, ViewDesc) or above.form or above.aggregate or above.database_id != below.database_id:
         return below.id in above.uses
     word = re.escape(below.name.replace('"', '""'))
-    return re.search(rf"(?<!\w){word}(?!\w)", above.body, re.IGNORECASE) is not None
+    return re.search(rf"(?<!\w)(?:{word}|execute)(?!\w)", above.body, re.IGNORECASE) is not None
 
 
 def _as_today(was: Descriptor, today: Catalog, closed: set[int]) -> Descriptor:
