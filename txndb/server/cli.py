@@ -98,27 +98,20 @@ def start(
     """Run a node. The first one, without --join, founds a new cluster."""
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
     from txndb.errors import TxndbError
-    from txndb.server.config import (
-        ServerConfig,
-        parse_advertise,
-        parse_join,
-        parse_limits,
-        parse_locality,
-        parse_settings,
-    )
+    from txndb.server import config as configs
     from txndb.server.main import EXIT_CANNOT_START, EXIT_OK, explain, run_node
 
     if data_dir is None and store != "memory":
         raise click.UsageError("--data DIR is required (or --store memory, which keeps nothing).")
     try:
-        config = ServerConfig(
+        config = configs.ServerConfig(
             data_dir=data_dir,
             sql=sql,
             rpc=rpc,
             http=http,
-            advertise=parse_advertise(advertise) if advertise is not None else None,
-            join=parse_join(join),
-            locality=parse_locality(locality),
+            advertise=configs.parse_advertise(advertise) if advertise is not None else None,
+            join=configs.parse_join(join),
+            locality=configs.parse_locality(locality),
             insecure=insecure,
             certs=certs,
             hba=hba,
@@ -126,8 +119,8 @@ def start(
             store=store,
             ready_file=ready_file,
             drain_timeout_s=drain_seconds,
-            limits=parse_limits(limits),
-            settings=parse_settings(settings),
+            limits=configs.parse_limits(limits),
+            settings=configs.parse_settings(settings),
             stop_with_stdin=stop_with_stdin,
             hold_version=hold_version,
         )
