@@ -12,13 +12,13 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.types.core import USER_TYPES, format_type, type_owner
 from txndb.sql.types.text.strings import quote_ident
 
 
 def qualified(
-    catalog: Catalog, found: FunctionDesc | TypeDesc | TableDesc | ViewDesc, path: Sequence[str] = ("public",)
+    catalog: Catalog, found: FunctionDesc | TypeDesc | Relation, path: Sequence[str] = ("public",)
 ) -> str:
     """An object's name, with its schema unless that is on the path."""
     schema = catalog.by_id(found.schema_id)

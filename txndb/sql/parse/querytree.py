@@ -430,6 +430,8 @@ class Join(FromItem, frozen=True, eq=False):
     alias: Alias | None = None
     using_alias: str | None = None
     """`USING (…) AS name`: a table of the merged columns."""
+    end: int = 0
+    """Of a NATURAL one: the offset of the token behind it."""
 
 
 class Locking(Node, frozen=True, eq=False):

@@ -301,6 +301,10 @@ class DmlBinder:
         if len(places) > len(targets):
             position = places[len(targets)]
             raise sql_error("42601", "INSERT has more expressions than target columns", position=position)
+        if self.st.mentions is not None and not node.columns:
+            self.st.mentions.append(
+                (0, ast.Alias("", tuple(column.name for column in targets[: len(places)])))
+            )
 
     def _stored(self, table: TableDesc, given: dict[int, Bound]) -> tuple[Bound, ...]:
         """One expression per position: what is given, else the default."""

@@ -64,6 +64,7 @@ from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.sets import call_of
 from txndb.sql.plan.subqueries import outer_aggregate, where_reached
 from txndb.sql.plan.subscripts import bind_access, root_of, with_part
+from txndb.sql.plan.views import star_text
 from txndb.sql.plan.windows import Windows, bind_call, is_window_function
 from txndb.sql.types.core import (
     BOOL,
@@ -297,9 +298,21 @@ class ExprBinder:
         for item in row.items:
             if isinstance(item, ast.FieldSelect) and item.field == "*":
                 values += [field for _, field in all_fields(self.st, self.bind(item.base))]
+            elif isinstance(item, ast.Star):
+                values += row_fields(self.bind(item))
+                self._write_out(item)
             else:
-                values += row_fields(self.bind(item)) if isinstance(item, ast.Star) else [self.bind(item)]
+                values.append(self.bind(item))
         return values
+
+    def _write_out(self, star: ast.Star) -> None:
+        """In a view, a row has the columns of now, where their names tell them apart."""
+        if self.st.stars is not None:
+            table = star.qualifier[-1]
+            scope = next(one for one in self.scope.outwards() if one.has_table(table))
+            columns = [column for column in scope.columns if column.table == table and column.listed]
+            if len({column.name for column in columns}) == len(columns) > 0:
+                self.st.stars[star.pos] = star_text(columns)
 
     def _compared(self, op: str, pairs: list[tuple[Bound, Bound]], position: int) -> Bound:
         if not pairs:

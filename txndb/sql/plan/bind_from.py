@@ -94,7 +94,7 @@ def _item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope 
         case ast.SubqueryRef():
             plan, names = binder.bind_query(item.query, lateral or scope.beside())
             alias = item.alias.name if item.alias else ""
-            _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
+            _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
             return plan
         case ast.FunctionRef():
             return _function(binder, item, scope, lateral)
@@ -104,13 +104,23 @@ def _item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope 
 
 
 def _name_columns(
-    scope: Scope, alias: str, names: list[str], cols: Sequence[Bound], given: ast.Alias | None, position: int
+    st: Statement,
+    scope: Scope,
+    alias: str,
+    names: list[str],
+    cols: Sequence[Bound],
+    given: ast.Alias | None,
+    position: int,
 ) -> None:
     if given is not None and given.columns:
         if len(given.columns) > len(names):
             raise sql_error(
                 "42P10",
                 f'table "{alias}" has {len(names)} columns available but {len(given.columns)} columns specified',
+            )
+        if st.mentions is not None:
+            st.mentions.insert(  # the table's own name stays the last
+                0, (0, ast.Alias(alias, tuple(names[: len(given.columns)])))
             )
         names = [*given.columns, *names[len(given.columns) :]]
     scope.add_table(alias, names, cols, position=position)
@@ -139,7 +149,7 @@ def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
         st.demands.on_system(relation)
         st.system_scans.append((relation, frozenset(col.id for col in cols)))
         before = len(scope.columns)
-        _name_columns(scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
+        _name_columns(binder.st, scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):
             named.starred = named.listed = not column.hidden
         scope.marks.update((alias, col) for col in cols if not col.nullable)
@@ -152,13 +162,15 @@ def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
                 plan, names = bind_view(binder, relation), [column.name for column in relation.columns]
         else:
             plan, names = _sequence_row(binder, relation)
-        _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
+        _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
         scope.read_from(demand)
         return plan
     scan = named_scan(st, relation, alias, only=item.name.only)
     relation = scan.table
     visible = [(c.name, col) for c, col in zip(relation.columns, scan.columns, strict=True) if not c.hidden]
-    _name_columns(scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias, item.pos)
+    _name_columns(
+        binder.st, scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias, item.pos
+    )
     scope.read_from(demand)
     st.demands.of_scans[scan.columns[0].id] = demand
     for stored, col in zip(relation.columns, scan.columns, strict=True):
@@ -270,7 +282,7 @@ def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common:
         )
     names = [*cte.columns, *names[len(cte.columns) :]]
     alias = item.alias.name if item.alias else item.name.name
-    _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
+    _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
     if recursion is not None:  # the columns of SEARCH and CYCLE are not the second query's to give
         for column in scope.columns[len(scope.columns) - recursion.added :]:
             column.starred, column.listed = False, False
@@ -357,7 +369,7 @@ def _changed_rows(binder: QueryBinder, common: Common, position: int) -> tuple[L
 
 def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral: Scope | None) -> Logical:
     plan, names, alias = bind_functions(binder.exprs(lateral or scope.beside(), "functions in FROM"), item)
-    _name_columns(scope, alias, names, list(plan.columns), item.alias, item.pos)
+    _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
     if len(names) - item.ordinality == 1 and not any(c.name == alias for c in scope.columns):
         # the row of a function that returns single values is the value
         scope.columns.append(ScopeColumn(alias, "", plan.columns[0], starred=False))
@@ -371,7 +383,13 @@ def _join(binder: QueryBinder, item: ast.Join, scope: Scope, before: Scope | Non
     else:
         shown = [column for column in names.columns if column.starred]
         _name_columns(
-            scope, item.alias.name, [c.name for c in shown], [c.col for c in shown], item.alias, item.pos
+            binder.st,
+            scope,
+            item.alias.name,
+            [c.name for c in shown],
+            [c.col for c in shown],
+            item.alias,
+            item.pos,
         )
         for named, column in zip(reversed(scope.columns), reversed(shown), strict=False):
             named.source = column.source

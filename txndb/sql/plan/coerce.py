@@ -27,6 +27,7 @@ from txndb.sql.types.core import (
     RECORD,
     TEXT,
     UNKNOWN,
+    USER_TYPES,
     SqlType,
     array_of,
     element_of,
@@ -42,6 +43,13 @@ from txndb.sql.types.functions.extensions import EXTENSION_NAMES
 _MOMENTS = frozenset((1082, 1114, 1184, 3908, 3910, 3912, 4533, 4534, 4535))
 """Dates, timestamps and their ranges: how they are read depends on the session and the time."""
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
+
+
+class TypedConstant(ast.Node, frozen=True, eq=False):
+    """Among a statement's `mentions`: a string that is read as a value of a user's type."""
+
+    type: SqlType
+    text: str
 
 
 def type_display(type_: SqlType) -> str:
@@ -79,6 +87,8 @@ def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, positio
         raise _no_cast(source, target, context, position)
     if isinstance(expr, Untyped) and (target.element or target.oid) in _MOMENTS and expr.position:
         _note_moment(st, expr, target)
+    if st.mentions is not None and isinstance(expr, Untyped) and target.oid >= USER_TYPES and expr.position:
+        st.mentions.append((0, TypedConstant(target, expr.value, pos=expr.position)))
     return apply_cast(expr, target, found)
 
 

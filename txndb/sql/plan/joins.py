@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
@@ -121,6 +123,8 @@ def _merge_columns(st: Statement, item: ast.Join, left: Scope, right: Scope, nam
     if item.natural:
         rights = {c.name for c in right.columns if c.starred}
         using = tuple(dict.fromkeys(c.name for c in left.columns if c.starred and c.name in rights))
+        if st.mentions is not None:
+            st.mentions.append((0, replace(item, using=using)))
     if item.using_alias:
         names.add_table(item.using_alias, [], [])
     conditions = []

@@ -92,7 +92,9 @@ class Statement:
         self.relations: dict[int, None] = {}
         """What of the catalogue is read, by id."""
         self.mentions: list[tuple[int, ast.Node]] | None = None
-        """While a kept text is looked through: the id of each object that it names, and the name."""
+        """While a kept text is looked through: the id of each object that it names, and the name. Under id 0
+        what it means without naming it: the columns of a NATURAL JOIN, columns that are meant by their place (as an
+        `ast.Alias`), and the types of constants."""
         self.variables: Any = None
         """In a function: what names mean beside columns (`variables.Variables`)."""
         self.calls = False

@@ -5,14 +5,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-import msgspec
-
-from txndb.sql.catalog.descriptors import ColumnDesc, SequenceDesc
-from txndb.sql.catalog.mentions import Namespace
-from txndb.sql.catalog.names import CatalogNames, quote_identifier, split_name
+from txndb.sql.catalog.descriptors import ColumnDesc
+from txndb.sql.catalog.names import CatalogNames, split_name
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
-from txndb.sql.plan.deparse import quote_literal
 from txndb.sql.plan.expr import Bound, Call, Const, walk
 from txndb.sql.types.core import REGCLASS, UNKNOWN
 
@@ -22,21 +18,6 @@ _SEQUENCE: Final = re.compile(r"\b((?:nextval|currval|setval)\()'((?:[^']|'')+)'
 def sequences_of(column: ColumnDesc) -> set[str]:
     """The names of sequences in the column's default."""
     return {split_name(name.replace("''", "'"))[-1] for _, name in _SEQUENCE.findall(column.default or "")}
-
-
-def with_renamed(column: ColumnDesc, names: Namespace, old: SequenceDesc, new: str) -> ColumnDesc:
-    """The column, with a sequence of its default under another name."""
-    if column.default is None or old.name not in sequences_of(column):
-        return column
-
-    def name(found: re.Match[str]) -> str:
-        parts = split_name(found[2].replace("''", "'"))
-        is_own = parts == [old.name] and column.sequence_id == old.id
-        if not is_own and old not in names.find("regclass", parts)[1]:
-            return found[0]
-        return found[1] + quote_literal(".".join(map(quote_identifier, (*parts[:-1], new))))
-
-    return msgspec.structs.replace(column, default=_SEQUENCE.sub(name, column.default))
 
 
 def must_name_relations(c: DdlContext, default: Bound) -> Bound:

@@ -1,4 +1,4 @@
-"""What depends on functions, types and relations that were dropped: it goes too by CASCADE, else 2BP01."""
+"""What depends on functions, types, relations and columns that were dropped: it goes too by CASCADE, else 2BP01."""
 
 from __future__ import annotations
 
@@ -60,6 +60,22 @@ async def drop_dependents(c: DdlContext, before: Catalog, *, cascade: bool) -> N
         c.cascade(", ".join(_title(old, d) for d in gone.values()), list(found), cascade)
         for remove in found.values():
             await remove()
+
+
+async def drop_users_of_columns(c: DdlContext, before: Catalog, *, cascade: bool) -> None:
+    """Unquoted function bodies and materialised views that mean nothing without a column that has gone."""
+    for was in before.descriptors.values():
+        now = c.catalog.descriptors.get(was.id)
+        if now is was or not (isinstance(was, TableDesc) and isinstance(now, TableDesc)):
+            continue
+        left = {column.position for column in now.columns}
+        gone = [column.name for column in was.columns if not column.hidden and column.position not in left]
+        for kept in texts_with(c, c.catalog, gone) if gone else ():
+            if kept.is_statement and not isinstance(kept.owner, ViewDesc):
+                if mentions_in(c, before, kept) and not mentions_in(c, c.catalog, kept):
+                    dropped = f"column {', '.join(gone)} of {_title(before, was)}"
+                    c.cascade(dropped, [_title(before, kept.owner)], cascade)
+                    await _drop_whole(c, kept.owner)
 
 
 def _dependents(c: DdlContext, old: Catalog, gone: Mapping[int, _Named]) -> Iterator[tuple[str, Remove]]:

@@ -21,6 +21,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.mentions import SELECT
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.catalog.signatures import qualified
@@ -36,17 +37,18 @@ from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.bind_from import make_scan
 from txndb.sql.plan.bind_query import QueryBinder
 from txndb.sql.plan.bodies import bind_when, plan_sql_body
+from txndb.sql.plan.coerce import coerce
 from txndb.sql.plan.domains import base_type
 from txndb.sql.plan.kept import parse_located
 from txndb.sql.plan.overloads import visible_functions
 from txndb.sql.plan.policies import policy_binder
 from txndb.sql.plan.scope import Scope
 from txndb.sql.plan.views import query_of_view
-from txndb.sql.types.core import is_type_name
+from txndb.sql.types.core import USER_TYPES, is_type_name, type_by_oid
 from txndb.sql.types.functions.scalar import function_exists
 from txndb.sql.types.text.strings import quote_ident
 
-_SELECT: Final = len("SELECT ")
+_SELECT: Final = len(SELECT)
 Mention = tuple[int, ast.Node]
 
 
@@ -61,6 +63,16 @@ class KeptText(NamedTuple):
     @property
     def text(self) -> str:
         return getattr(self.part or self.owner, self.field) or ""
+
+    @property
+    def is_statement(self) -> bool:
+        """Else it is an expression."""
+        return self.field in ("query", "body")
+
+    @property
+    def prefix(self) -> str:
+        """What makes a statement of the text."""
+        return "" if self.is_statement else SELECT
 
     def _is_of(self, part: Any) -> bool:
         """A policy has two texts, of which one may be new already."""
@@ -114,7 +126,7 @@ def bound_mentions(c: DdlContext, catalog: Catalog, kept: KeptText) -> list[Ment
     """What a text names in that catalogue, and where; raises if it means nothing there."""
     st, owner = c.inspecting(catalog.noting(None)), kept.owner
     st.mentions, st.variables = [], None
-    whole = kept.field in ("query", "body")
+    whole = kept.is_statement
     st.info = replace(st.info, search_path=owner.search_path if whole else ("public", *st.info.search_path))
     if kept.field == "query":
         QueryBinder(st).bind_query(query_of_view(kept.text), Scope())
@@ -133,8 +145,11 @@ def bound_mentions(c: DdlContext, catalog: Catalog, kept: KeptText) -> list[Ment
         )
         scope = Scope()
         scope.add_table("", [name for name, _ in fields], [st.new_col(type_, name) for name, type_ in fields])
-        ExprBinder(st, scope, no_rows).bind(rebuilt(parse_located(kept.text), _unqualified))
-    return [(found, replace(node, pos=node.pos - (0 if whole else _SELECT))) for found, node in st.mentions]
+        bound = ExprBinder(st, scope, no_rows).bind(rebuilt(parse_located(kept.text), _unqualified))
+        oid = getattr(kept.part, "type_oid", 0) if kept.part else owner.base_oid
+        if oid >= USER_TYPES:  # a default's constants get their type from what it is for
+            coerce(st, bound, type_by_oid(oid), "e")
+    return [(found, replace(node, pos=node.pos - len(kept.prefix))) for found, node in st.mentions]
 
 
 def mentions_in(c: DdlContext, catalog: Catalog, kept: KeptText) -> list[Mention]:
@@ -210,11 +225,10 @@ def _follow(
                 names[node.pos] = f"{quote_ident(table)}.{quote_ident(columns.get((found, column), column))}"
         elif found in moved:
             names[node.pos] = qualified(c.catalog, cast(TableDesc, c.catalog.by_id(found)))
-    tree = tuple(parse(kept.text)) if kept.field in ("query", "body") else ()
+    tree = tuple(parse(kept.text)) if kept.is_statement else ()
     kept.put(c, spliced(kept.text, names, dict(_implied_aliases(tree))))
     now = [one for one in kept_texts(c.catalog.descriptors[kept.owner.id]) if one.field == kept.field]
-    by_name = bool(columns) and any(isinstance(node, ast.Join) and node.natural for node in nodes_in(tree))
-    if tree and (by_name or named != {found for found, _ in mentions_in(c, c.catalog, now[0])}):
+    if tree and named != {found for found, _ in mentions_in(c, c.catalog, now[0])}:
         raise FeatureNotSupportedError(
             f'the definition of "{kept.owner.name}" cannot follow this renaming', position=1
         )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, cast
 
 from txndb.errors import FeatureNotSupportedError
@@ -15,8 +16,9 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.ddl.context import DdlContext
-from txndb.sql.exec.ddl.mentions import KeptText, Mention, mentions_in, spliced
-from txndb.sql.parse import ast
+from txndb.sql.exec.ddl.mentions import KeptText, Mention, mentions_in, spliced, texts_with
+from txndb.sql.parse import ast, parse
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.text.strings import quote_ident
 
 
@@ -26,18 +28,56 @@ def keep_from_namesakes(c: DdlContext, before: Catalog) -> None:
     if not texts:
         return
     objects: list[tuple[str, str]] = []
-    columns: list[tuple[str, str]] = []
+    columns: set[str] = set()
     for now in c.catalog.descriptors.values():
         was = before.descriptors.get(now.id)
         if (place := _place(c.catalog, now)) and place != _place(before, was):
             objects.append(place)
         if was is not None and was is not now:
-            columns += [(now.name, name) for name in sorted(_column_names(was) ^ _column_names(now))]
+            columns |= _column_names(was) ^ _column_names(now)
     for kept in texts:
         names = {name for schema, name in objects if schema in kept.owner.search_path and _has(kept, name)}
-        names |= {name for table, name in columns if _has(kept, name) and _has(kept, table)}
+        names |= {name for name in columns if _has(kept, name)}
         if names:
             _qualify(c, before, kept, names)
+
+
+def must_keep_places(c: DdlContext, before: Catalog) -> None:
+    """0A000 if a column that was added or dropped shifts those that a text means by their place: by aliases, as in
+    `t AS q (x, y)`, or by an INSERT that names none."""
+    old, new = before.descriptors, c.catalog.descriptors
+    changed = (now for now in new.values() if old.get(now.id, now) is not now)
+    if all(_positions(old[now.id]) == _positions(now) for now in changed):
+        return
+    for kept in texts_with(c, before, ["(", "insert"]):
+        if (
+            kept.owner.id in new
+            and (kept.is_statement or kept.parts == "policies")
+            and _may_count_columns(kept.prefix + kept.text)
+        ):
+            was, now = (
+                [node.columns for _, node in mentions_in(c, catalog, kept) if isinstance(node, ast.Alias)]
+                for catalog in (before, c.catalog)
+            )
+            if was and now and was != now:
+                message = (
+                    f'this would shift the columns in the definition of "{(kept.part or kept.owner).name}"'
+                )
+                raise FeatureNotSupportedError(
+                    message, hint="Drop it first, and create it again.", position=1
+                )
+
+
+def _positions(found: object) -> list[int]:
+    return [column.position for column in getattr(found, "columns", ()) if not column.hidden]
+
+
+@lru_cache(maxsize=4096)
+def _may_count_columns(sql: str) -> bool:
+    return any(
+        isinstance(node, ast.Insert | ast.Merge) or (isinstance(node, ast.Alias) and node.columns)
+        for node in nodes_in(tuple(parse(sql)))
+    )
 
 
 def _texts(c: DdlContext, before: Catalog) -> Iterator[KeptText]:

@@ -28,13 +28,15 @@ from txndb.sql.exec.ddl import (
 from txndb.sql.exec.ddl.aggregates import create_aggregate
 from txndb.sql.exec.ddl.alterviews import alter_relation, alter_view
 from txndb.sql.exec.ddl.composites import alter_composite, create_composite, keep_fields_in_step
+from txndb.sql.exec.ddl.constants import follow_labels, follow_regclasses
 from txndb.sql.exec.ddl.context import DdlContext, Outcome
-from txndb.sql.exec.ddl.dependents import drop_dependents
+from txndb.sql.exec.ddl.dependents import drop_dependents, drop_users_of_columns
 from txndb.sql.exec.ddl.descent.copies import follow_parents
 from txndb.sql.exec.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.exec.ddl.find import must_own_named
 from txndb.sql.exec.ddl.mentions import follow_renames, must_keep_meaning, with_schemas
-from txndb.sql.exec.ddl.namesakes import keep_from_namesakes
+from txndb.sql.exec.ddl.namesakes import keep_from_namesakes, must_keep_places
+from txndb.sql.exec.ddl.naturaljoins import write_out_natural_joins
 from txndb.sql.exec.ddl.rights import grants, owned, policies
 from txndb.sql.exec.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.exec.ddl.statistics import change_statistics, create_statistics
@@ -128,6 +130,9 @@ def _follow_names(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
     """Kept texts go on to mean what they meant."""
     if isinstance(node, ast.AlterTable | ast.Rename | AlterView | AlterRoutine):
         follow_renames(c, before)
+        follow_regclasses(c, before)
+    elif isinstance(node, ast.AlterEnum) and node.old is not None:
+        follow_labels(c, before)
     for made in list(c.catalog.descriptors.values()):
         if made is before.descriptors.get(made.id):
             continue
@@ -139,7 +144,11 @@ def _follow_names(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
                 if type_.composite:
                     raise sql_error("42P07", f'relation "{made.name}" already exists')
                 raise sql_error("42710", f'type "{made.name}" already exists')
+    must_keep_places(c, before)
     keep_from_namesakes(c, before)
+    write_out_natural_joins(
+        c, (d for d in c.catalog.descriptors.values() if d is not before.descriptors.get(d.id))
+    )
 
 
 def _what(node: ast.Statement) -> str:
@@ -160,6 +169,7 @@ async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> 
         node, ast.Drop | ast.AlterTable | ast.Rename | DropRoutine | AlterComposite | ChangeOwned
     )
     if takes_away:
+        await drop_users_of_columns(c, before, cascade=cascade)
         await drop_dependents(c, before, cascade=cascade)
     keep_fields_in_step(c, before)
     if takes_away:
@@ -213,6 +223,9 @@ def _maintained(c: DdlContext, node: ast.Statement) -> object:
 
 async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     """Run one DDL statement."""
+    if isinstance(node, ast.AlterTable | ast.CreateView | AlterView | AlterComposite):
+        # These change columns, and earlier releases kept natural joins as they were written.
+        write_out_natural_joins(context, context.catalog.descriptors.values())
     before = context.catalog
     node = schemas.for_its_kind(context, node)
     needed.must_be_allowed(context, node)

@@ -18,14 +18,12 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.rights.acls import CREATE, Owned
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
-from txndb.sql.exec.ddl.defaults import with_renamed
 from txndb.sql.exec.ddl.find import must_be_here, schema_id_of
 from txndb.sql.exec.ddl.owners import hand_over
 from txndb.sql.exec.ddl.roles import find_role
@@ -134,8 +132,6 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
         for sequence in c.catalog.sequences(c.info.database_id):
             if sequence.id in owned:
                 moved.append(msgspec.structs.replace(sequence, schema_id=schema_id))
-    if isinstance(found, SequenceDesc) and not node.schema:
-        moved += _renamed_defaults(c, found, name)
     c.apply(moved)
     return tag
 
@@ -149,19 +145,6 @@ async def _rename_type(c: DdlContext, node: ast.Rename) -> None:
         await rename_type(c, found, found.name, schema.id)
     else:
         await rename_type(c, found, node.new, found.schema_id)
-
-
-def _renamed_defaults(c: DdlContext, sequence: SequenceDesc, name: str) -> list[Any]:
-    """Tables whose columns take their numbers from it: the text of their defaults names it."""
-    changed = []
-    for table in c.catalog.tables(c.info.database_id):
-        names = Namespace(
-            c.catalog, table.database_id, (c.catalog.descriptors[table.schema_id].name, "public")
-        )
-        columns = tuple(with_renamed(column, names, sequence, name) for column in table.columns)
-        if columns != table.columns:
-            changed.append(msgspec.structs.replace(table, columns=columns))
-    return changed
 
 
 def _rename_schema(c: DdlContext, node: ast.Rename) -> None:

@@ -135,7 +135,7 @@ def join_qualified(
 
 
 def join_natural(reading: Reading, pos: int, left: ast.FromItem, kind: Any, right: ast.FromItem) -> ast.Join:
-    return ast.Join(kind, left, right, natural=True, pos=pos)
+    return ast.Join(kind, left, right, natural=True, end=reading.lookahead.start, pos=pos)
 
 
 def join_inner(reading: Reading, pos: int) -> str:
