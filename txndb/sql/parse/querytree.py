@@ -367,6 +367,8 @@ class Target(Node, frozen=True, eq=False):
 
     expr: Expr
     alias: str | None = None
+    end: int = 0
+    """Of an expression without an alias: the offset of the token behind it."""
 
 
 class Alias(Node, frozen=True, eq=False):

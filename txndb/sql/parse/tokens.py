@@ -17,7 +17,7 @@ EOF; `scan` adds SPACE COMMENT INCOMPLETE INVALID.
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from typing import Final, NamedTuple, TypeVar
 
 from txndb import limits
@@ -128,6 +128,19 @@ def near_error(what: str, sql: str, start: int, end: int, state: str = "42601") 
 def tokenize(sql: str) -> list[Token]:
     """All tokens of `sql` without white space and comments, then EOF. Raises 42601 (and others) like PostgreSQL."""
     return result_of(token_steps(sql))
+
+
+def with_strings(sql: str, texts: Mapping[int, str]) -> str:
+    """`sql` with these texts in place of the strings at these positions, which count from 1."""
+    for token in reversed(tokenize(sql)) if texts else ():
+        if token.kind == "STRING" and token.start + 1 in texts:
+            sql = sql[: token.start] + texts[token.start + 1] + sql[token.end :]
+    return sql
+
+
+def end_before(tokens: list[Token], offset: int) -> int:
+    """Where the last token before an offset ends: what is put there is in no comment."""
+    return max(token.end for token in tokens if token.start < offset)
 
 
 def result_of(steps: Generator[None, None, T]) -> T:

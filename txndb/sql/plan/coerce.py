@@ -40,8 +40,8 @@ from txndb.sql.types.datetime.interval import fields_typmod
 from txndb.sql.types.functions import resolve
 from txndb.sql.types.functions.extensions import EXTENSION_NAMES
 
-_MOMENTS = frozenset((1082, 1114, 1184, 3908, 3910, 3912, 4533, 4534, 4535))
-"""Dates, timestamps and their ranges: how they are read depends on the session and the time."""
+_MOMENTS = frozenset((1082, 1114, 1184, 1266, 3908, 3910, 3912, 4533, 4534, 4535))
+"""Dates, timestamps, their ranges and timetz: how they are read depends on the session and the time."""
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
 
 

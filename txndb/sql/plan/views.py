@@ -25,8 +25,6 @@ from txndb.sql.parse.tokens import tokenize
 from txndb.sql.plan.logical import Barrier, Logical
 from txndb.sql.plan.scope import Scope, ScopeColumn, Statement
 
-_QUOTED: Final = re.compile(r"'(?>[^']|'')*+'")
-
 _TABLE: Final = re.compile(rf"table(?!{IN_WORD})", re.IGNORECASE)
 _STAR: Final = re.compile(r'(?:"(?:[^"]|"")*"|[^*"])*\*')
 
@@ -93,13 +91,17 @@ def star_text(columns: list[ScopeColumn]) -> str:
 def without_stars(text: str, start: int, stars: dict[int, str]) -> str:
     """A query's text with its stars written out; `stars` by their positions in the statement, in which the text begins
     at offset `start`."""
+    ends = {token.start: token.end for token in tokenize(text) if token.kind == "STRING"}
     for position, columns in sorted(stars.items(), reverse=True):
         at = position - 1 - start
         if columns.startswith("."):
             text = text[:at] + _with_fields(text[at:], columns.split("\0"))
         elif (found := _TABLE.match(text, at)) is not None:
             text = f"{text[:at]}SELECT {columns} FROM{text[found.end() :]}"
-        elif (found := (_QUOTED if columns.startswith("'") else _STAR).match(text, at)) is not None:
+        elif columns.startswith("'"):
+            if at in ends:
+                text = text[:at] + columns + text[ends[at] :]
+        elif (found := _STAR.match(text, at)) is not None:
             text = text[:at] + columns + text[found.end() :]
     return text.strip()
 

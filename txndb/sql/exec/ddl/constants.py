@@ -15,7 +15,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl import mentions
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.mentions import KeptText, texts_with
-from txndb.sql.parse.tokens import tokenize
+from txndb.sql.parse.tokens import with_strings
 from txndb.sql.plan.bind_dml import next_value_text
 from txndb.sql.plan.coerce import TypedConstant
 from txndb.sql.plan.deparse import quote_literal
@@ -74,10 +74,6 @@ def follow_labels(c: DdlContext, before: Catalog) -> None:
                 with suppress(SqlError):  # one that means nothing may be mended by this very renaming
                     value = parse_text(node.type, node.text, old)
                     if (text := format_text(node.type, value, new)) != format_text(node.type, value, old):
-                        changed[node.pos - 1, node.text] = quote_literal(text)
+                        changed[node.pos] = quote_literal(text)
         if changed:
-            text = kept.text
-            for token in reversed(list(tokenize(text))):
-                if (token.start, token.value) in changed:
-                    text = text[: token.start] + changed[token.start, token.value] + text[token.end :]
-            kept.put(c, text)
+            kept.put(c, with_strings(kept.text, changed))

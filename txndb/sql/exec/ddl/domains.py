@@ -16,6 +16,7 @@ from txndb.sql.exec.ddl.backfill import each_row
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.create import storable_type
 from txndb.sql.exec.ddl.find import must_be_here
+from txndb.sql.exec.ddl.stored import written_out
 from txndb.sql.exec.ddl.types import find_type_named
 from txndb.sql.exec.table import TableCodec, column_type
 from txndb.sql.parse import ast
@@ -62,21 +63,28 @@ def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) ->
     def binder(scope: Scope) -> ExprBinder:
         return ExprBinder(st, scope, no_rows, clause="check constraints")
 
+    def as_default(expr: ast.Expr) -> None:
+        coerce(st, binder(Scope()).bind(expr), type_, "a", position=constraint.pos)
+
+    def as_check(expr: ast.Expr) -> None:
+        bind_check(st, expr, type_, binder, Const(type_, None))
+
     match constraint:
         case ast.NotNull():
             return msgspec.structs.replace(domain, not_null=not constraint.negated)
         case ast.DefaultValue():
-            coerce(st, binder(Scope()).bind(constraint.expr), type_, "a", position=constraint.pos)
-            return msgspec.structs.replace(domain, default=deparse(constraint.expr))
+            as_default(constraint.expr)
+            return msgspec.structs.replace(
+                domain, default=written_out(st, deparse(constraint.expr), as_default)
+            )
         case ast.Check():
-            bind_check(st, constraint.expr, type_, binder, Const(type_, None))
+            as_check(constraint.expr)
             taken = {check.name for check in domain.checks}
             free = (made for n in count() if (made := f"{domain.name}_check{n or ''}") not in taken)
             if constraint.name in taken:
                 raise _exists(domain, constraint.name)
-            check = CheckDesc(
-                constraint.name or next(free), constraint.text or deparse(constraint.expr), constraint.valid
-            )
+            text = written_out(st, constraint.text or deparse(constraint.expr), as_check)
+            check = CheckDesc(constraint.name or next(free), text, constraint.valid)
             return msgspec.structs.replace(domain, checks=(*domain.checks, check))
     raise sql_error("42601", "unique constraints not possible for domains", position=constraint.pos)
 

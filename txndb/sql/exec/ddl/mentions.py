@@ -31,11 +31,12 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.stored import DOTTED_NAME
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.tokens import end_before, tokenize
 from txndb.sql.parse.walk import nodes_in, rebuilt
 from txndb.sql.plan.bind_dml import no_rows
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.bind_from import make_scan
-from txndb.sql.plan.bind_query import QueryBinder
+from txndb.sql.plan.bind_query import QueryBinder, output_name
 from txndb.sql.plan.bodies import bind_when, plan_sql_body
 from txndb.sql.plan.coerce import coerce
 from txndb.sql.plan.domains import base_type
@@ -226,7 +227,8 @@ def _follow(
         elif found in moved:
             names[node.pos] = qualified(c.catalog, cast(TableDesc, c.catalog.by_id(found)))
     tree = tuple(parse(kept.text)) if kept.is_statement else ()
-    kept.put(c, spliced(kept.text, names, dict(_implied_aliases(tree))))
+    text = spliced(kept.text, names, dict(_implied_aliases(tree)))
+    kept.put(c, _with_outputs_of(tree, text) if tree else text)
     now = [one for one in kept_texts(c.catalog.descriptors[kept.owner.id]) if one.field == kept.field]
     if tree and named != {found for found, _ in mentions_in(c, c.catalog, now[0])}:
         raise FeatureNotSupportedError(
@@ -264,13 +266,29 @@ def _follow_policy(
 
 
 def _implied_aliases(tree: object) -> Iterator[tuple[int, str]]:
-    """The names that tables and output columns have without AS, which they keep."""
+    """The names that tables have without AS, which they keep."""
     for node in nodes_in(tree):
-        match node:
-            case ast.TableRef(name=name, alias=None):
-                yield name.pos, name.name
-            case ast.Target(expr=ast.ColumnRef() as column, alias=None):
-                yield column.pos, column.parts[-1]
+        if isinstance(node, ast.TableRef) and node.alias is None:
+            yield node.name.pos, node.name.name
+
+
+def _with_outputs_of(before: object, text: str) -> str:
+    """The text, with AS where an output column would have another name than in the syntax of before."""
+    old, new = (
+        [n for n in nodes_in(tree) if isinstance(n, ast.Target)] for tree in (before, tuple(parse(text)))
+    )
+    names = {
+        now.end: output_name(was.expr)
+        for was, now in zip(old, new, strict=True)
+        if now.end and output_name(was.expr) != output_name(now.expr)
+    }
+    tokens = tokenize(text)
+    for offset in sorted(names, reverse=True):
+        end = end_before(tokens, offset)
+        text = (
+            f"{text[:end]} AS {quote_ident(names[offset])}{' ' * text[end : end + 1].isalpha()}{text[end:]}"
+        )
+    return text
 
 
 def must_keep_meaning(c: DdlContext, before: Catalog, name: str) -> None:

@@ -11,7 +11,7 @@ from txndb.sql.catalog.descriptors import Descriptor, TableDesc
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.mentions import KeptText, kept_texts, mentions_in
 from txndb.sql.parse import ast
-from txndb.sql.parse.tokens import tokenize
+from txndb.sql.parse.tokens import end_before, tokenize
 from txndb.sql.types.text.strings import quote_ident
 
 
@@ -30,14 +30,14 @@ def write_out_natural_joins(c: DdlContext, owners: Iterable[Descriptor]) -> None
 
 def _with_using(kept: KeptText, joins: list[ast.Join]) -> str:
     sql = kept.prefix + kept.text
-    tokens = list(tokenize(sql))
+    tokens = tokenize(sql)
     changes: dict[tuple[int, int], str] = {}
     for join in joins:
         at = max(
             at for at, token in enumerate(tokens) if token.kind == "NATURAL" and token.start < join.right.pos
         )
         changes[tokens[at].start, tokens[at + 1].start] = ""
-        end = max(token.end for token in tokens if token.start < join.end)
+        end = end_before(tokens, join.end)
         changes[end, end] = (
             f" USING ({', '.join(map(quote_ident, join.using))})" if join.using else " ON (true)"
         )

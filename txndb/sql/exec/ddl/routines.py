@@ -18,7 +18,7 @@ from txndb.sql.exec.ddl.needed import owns_schema
 from txndb.sql.exec.ddl.owners import hand_over
 from txndb.sql.exec.ddl.roles import find_role
 from txndb.sql.exec.ddl.schemas import find_schema
-from txndb.sql.exec.ddl.stored import with_regclass_schemas
+from txndb.sql.exec.ddl.stored import with_regclass_schemas, written_out
 from txndb.sql.exec.ddl.temporary import schema_for
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import (
@@ -129,10 +129,14 @@ def argument_of(c: DdlContext, formal: Formal) -> ArgumentDesc:
     if formal.mode in "ot":
         raise _invalid("only input parameters can have default values")
     st = c.statement()
-    value = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions").bind(formal.default)
-    if made.type_oid not in resolve.POLYMORPHIC:
-        coerce(st, value, type_by_oid(made.type_oid), "a", position=formal.default.pos)
-    return replace(made, default=deparse(formal.default))
+
+    def bind(expr: ast.Expr) -> None:
+        value = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions").bind(expr)
+        if made.type_oid not in resolve.POLYMORPHIC:
+            coerce(st, value, type_by_oid(made.type_oid), "a", position=expr.pos)
+
+    bind(formal.default)
+    return replace(made, default=written_out(st, deparse(formal.default), bind))
 
 
 def _result(c: DdlContext, node: CreateRoutine, arguments: Sequence[ArgumentDesc]) -> ArgumentDesc:

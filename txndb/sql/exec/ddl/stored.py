@@ -20,6 +20,7 @@ from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.tokens import with_strings
 from txndb.sql.plan.bind_dml import assign, bind_default, column_type, next_value_text, parse_expression
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.deparse import quote_literal
@@ -28,7 +29,6 @@ from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.scope import Scope, Statement
 
 _SELECT: Final = "SELECT "
-_QUOTED: Final = re.compile(r"'(?>[^']|'')*+'")
 DOTTED_NAME: Final = re.compile(rf"(?:{IDENTIFIER}\s*\.\s*)*({IDENTIFIER})")
 """A name as it is written; its last part."""
 
@@ -45,10 +45,7 @@ def written_out(st: Statement, text: str, bind: Callable[[ast.Expr], object]) ->
         error.position = 0  # it is in nobody's statement
         raise
     moments, st.moments = st.moments, None
-    for position, moment in sorted(moments.items(), reverse=True):
-        found = _QUOTED.match(sql, position - 1)
-        if found is not None:
-            sql = sql[: found.start()] + quote_literal(moment) + sql[found.end() :]
+    sql = with_strings(sql, {position: quote_literal(moment) for position, moment in moments.items()})
     return for_all_sessions(st, sql.removeprefix(_SELECT))
 
 

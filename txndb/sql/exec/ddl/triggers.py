@@ -13,6 +13,7 @@ from txndb.sql.catalog.rights import acls
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.exec.ddl.context import DdlContext
+from txndb.sql.exec.ddl.stored import written_out
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
 from txndb.sql.parse.walk import nodes_in
@@ -60,8 +61,10 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
     _check_kind(owner, node)
     c.authority.must_have(owner, acls.TRIGGER)
     _check_transitions(owner, node)
+    st, when = c.statement(), None
     if node.when is not None:
         _check_when(c, owner, node, node.when.expr)
+        when = written_out(st, node.when.text, lambda expr: bind_when(st, owner, expr))
     old = next(
         (t for t in owner.triggers if t.name == node.name and node.or_replace and not t.constraint), None
     )
@@ -73,7 +76,7 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
         node.events,
         node.for_each_row,
         _positions(owner, node.columns),
-        node.when.text if node.when is not None else None,
+        when,
         node.arguments,
         old_table=dict(node.transitions).get("old", ""),
         new_table=dict(node.transitions).get("new", ""),

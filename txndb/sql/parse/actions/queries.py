@@ -246,7 +246,7 @@ def distinct_on(reading: Reading, pos: int, keys: Row) -> Row:
 
 
 def target_plain(reading: Reading, pos: int, expr: ast.Expr) -> ast.Target:
-    return ast.Target(expr, pos=pos)
+    return ast.Target(expr, end=reading.lookahead.start, pos=pos)
 
 
 def target_alias(reading: Reading, pos: int, expr: ast.Expr, alias: Token) -> ast.Target:
