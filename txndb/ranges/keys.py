@@ -12,7 +12,7 @@ from txndb.encoding.keys import (
     range_key,
 )
 from txndb.ids import AttemptId, RangeId, ReplicaId
-from txndb.ranges.descriptor import SEQUENCE_BITS, RangeDescriptor, node_of
+from txndb.ranges.descriptor import RangeDescriptor, node_of
 
 __all__ = ["prefix_end"]
 
@@ -84,11 +84,6 @@ def outcome_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
 def decode_outcome_key(key: bytes) -> tuple[bytes, bytes]:
     """(anchor, attempt) of an outcome record's key."""
     return decode_anchored_key(key)
-
-
-def sequence_of(replica: ReplicaId) -> int:
-    """The sequence inside a replica id."""
-    return replica >> SEQUENCE_BITS
 
 
 def same_node(a: ReplicaId, b: ReplicaId) -> bool:

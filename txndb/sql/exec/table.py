@@ -52,7 +52,6 @@ class IndexCodec:
         "decode_page",
         "descending",
         "encode_entry",
-        "encoder_all",
         "end",
         "entry_values",
         "forms",
@@ -115,7 +114,6 @@ class IndexCodec:
         """Of a row: the indexed columns."""
         self.unique_keys = keys_encoder(self.kinds, self.descending, self.prefix, **taken)
         """Of many rows."""
-        self.encoder_all = self.encoder(len(index.columns))
         self.stored = stored_positions(table, index)
         self.written = self.stored if index.where < 0 else (*self.stored, index.where)
         """The columns that decide on a row's entry."""

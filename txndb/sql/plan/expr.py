@@ -475,11 +475,6 @@ def is_volatile(expr: Bound) -> bool:
     return any(isinstance(node, Call) and node.volatility == "v" for node in walk(expr))
 
 
-def contains_aggregate(expr: Bound) -> bool:
-    """Whether an aggregate call is inside."""
-    return any(isinstance(node, Aggregate) for node in walk(expr))
-
-
 def needs_grouping(expr: Bound) -> bool:
     """Whether it has a value for a group only."""
     return any(isinstance(node, Aggregate | Grouping) for node in walk(expr))

@@ -314,14 +314,6 @@ def is_set_returning(st: Statement, name: str, count: int) -> bool:
     return name in SET_RETURNING if found is None else bool(found.columns)
 
 
-def is_set_of_values(st: Statement, name: str, count: int) -> bool:
-    """Whether a call returns a set of rows of one column."""
-    found = st.virtual.find_function(name, count)
-    if found is None:
-        return name in SET_RETURNING and (name not in SETS or len(SETS[name][0].columns) == 1)
-    return len(found.columns) == 1
-
-
 def catalog_rows(
     st: Statement, name: str, args: list[Bound]
 ) -> tuple[tuple[Bound, ...], list[tuple[SqlType, str]]] | None:

@@ -80,17 +80,6 @@ def _refuse(where: str, expr: Bound) -> None:
     )
 
 
-def must_hold_none(node: Bound, what: str) -> None:
-    """0A000 where an argument is a set."""
-    for inner in walk(node):
-        if isinstance(inner, SetCall):
-            raise FeatureNotSupportedError(
-                f"{what} calls cannot contain set-returning function calls",
-                hint="You might be able to move the set-returning function into a LATERAL FROM item.",
-                position=inner.position,
-            )
-
-
 def _advanced(st: Statement, plan: Logical, calls: list[SetCall]) -> tuple[Logical, list[Bound]]:
     """`plan` with the rows of these functions beside each of its rows, and what each call is there."""
     args = tuple(arg for call in calls for arg in call.args)

@@ -16,7 +16,7 @@ from txndb.sql.exec.memory import Budget
 from txndb.sql.exec.sequences import SequenceCache, sequence_functions
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
-from txndb.sql.session.advisory.table import Host, LockTable
+from txndb.sql.session.advisory.table import LockTable, SessionHost
 from txndb.sql.session.cluster import ClusterControl, RangeShape
 from txndb.sql.session.notifications import (
     NO_DATABASE,
@@ -171,7 +171,7 @@ class SqlServices:
         server_version: str = "15.0 (txndb 0.1)",
         settings: dict[str, str] | None = None,
         budget: Budget | None = None,
-        host: Host | None = None,
+        host: SessionHost | None = None,
     ) -> None:
         self.budget = budget if budget is not None else Budget(kv.limits)
         """What statements may hold in memory."""

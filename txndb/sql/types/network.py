@@ -19,7 +19,7 @@ _HEADER: Final = struct.Struct("!4B")
 _FAMILIES: Final = {4: 2, 6: 3}
 _BITS: Final = {4: 32, 6: 128}
 
-Host = IPv4Address | IPv6Address
+IpAddress = IPv4Address | IPv6Address
 
 
 def _bad(text: str, type_name: str) -> NoReturn:
@@ -27,14 +27,14 @@ def _bad(text: str, type_name: str) -> NoReturn:
 
 
 @lru_cache(maxsize=4096)
-def parts(value: str) -> tuple[Host, int]:
+def parts(value: str) -> tuple[IpAddress, int]:
     """The address and the length of the mask of a value."""
     host, _, mask = value.partition("/")
     found = ip_address(host)
     return found, int(mask) if mask else found.max_prefixlen
 
 
-def _spelled(host: Host) -> str:
+def _spelled(host: IpAddress) -> str:
     """An IPv4 address inside an IPv6 one is written with dots, whatever the version of Python does."""
     high, low = divmod(int(host), 1 << 32)
     if host.version == 6 and (high == 0xFFFF or (high == 0 and low > 0xFFFF)):
@@ -42,7 +42,7 @@ def _spelled(host: Host) -> str:
     return str(host)
 
 
-def _text(host: Host, mask: int, *, cidr: bool = False) -> str:
+def _text(host: IpAddress, mask: int, *, cidr: bool = False) -> str:
     return f"{_spelled(host)}/{mask}" if cidr or mask != host.max_prefixlen else _spelled(host)
 
 
@@ -53,7 +53,7 @@ def parse_inet(text: str) -> str:
     return _text(found, _mask(mask, found, text, "inet") if slash else found.max_prefixlen)
 
 
-def _host(text: str, whole: str, type_name: str) -> Host:
+def _host(text: str, whole: str, type_name: str) -> IpAddress:
     try:
         if "%" in text:
             _bad(whole, type_name)
@@ -62,7 +62,7 @@ def _host(text: str, whole: str, type_name: str) -> Host:
         _bad(whole, type_name)
 
 
-def _mask(text: str, host: Host, whole: str, type_name: str) -> int:
+def _mask(text: str, host: IpAddress, whole: str, type_name: str) -> int:
     if not (text.isascii() and text.isdigit()) or len(text) > 3 or int(text) > host.max_prefixlen:
         _bad(whole, type_name)
     return int(text)
@@ -145,7 +145,7 @@ def family(value: str) -> int:
     return parts(value)[0].version
 
 
-def _masked(address: Host, mask: int, fill: int = 0) -> Host:
+def _masked(address: IpAddress, mask: int, fill: int = 0) -> IpAddress:
     rest = (1 << (address.max_prefixlen - mask)) - 1
     return type(address)(int(address) | rest if fill else int(address) & ~rest)
 
@@ -230,7 +230,7 @@ def overlaps(a: str, b: str) -> bool:
     return _within(a, b, strict=False) or _within(b, a, strict=False)
 
 
-def _moved(address: Host, number: int, mask: int) -> str:
+def _moved(address: IpAddress, number: int, mask: int) -> str:
     if not 0 <= number < 1 << address.max_prefixlen:
         raise sql_error("22003", "result is out of range")
     return _text(type(address)(number), mask)

@@ -18,7 +18,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 from txndb.errors import LockTimeoutError, SessionTimeoutError, sql_error
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.exec.context import NeedNumbers
-from txndb.sql.session.advisory.table import Holder, Host, LockTable, SessionId, Tenure
+from txndb.sql.session.advisory.table import Holder, LockTable, SessionHost, SessionId, Tenure
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 
 LOOK_AGAIN_S: Final = 1.0
@@ -61,7 +61,7 @@ class Services(Protocol):
         """Who tells that a lock is free."""
 
     @property
-    def host(self) -> Host:
+    def host(self) -> SessionHost:
         """The node."""
 
 

@@ -45,7 +45,7 @@ _FOR_NOW: Final = (UnavailableError, OutcomeUnknownError, RetryError, DiskFullEr
 """What does not last."""
 
 
-class Host(Protocol):
+class SessionHost(Protocol):
     """The node."""
 
     @property
@@ -137,7 +137,9 @@ class Within:
 class LockTable:
     """A node's door to the rows. `tell` wakes those who wait for a lock, on every node."""
 
-    def __init__(self, kv: KV, host: Host, wall_us: Callable[[], int], tell: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, kv: KV, host: SessionHost, wall_us: Callable[[], int], tell: Callable[[bytes], None]
+    ) -> None:
         self._kv = kv
         self._host = host
         self._wall_us = wall_us

@@ -93,11 +93,6 @@ def load(text: str) -> Any:
 _kept: Final = lru_cache(maxsize=512)(_load)
 
 
-def load_any(text: str) -> Any:
-    """What the text of a JSON value says."""
-    return load(canonical(text))
-
-
 def dump(value: Any) -> str:
     """The JSONB text of a value."""
     if type(value) is str:
