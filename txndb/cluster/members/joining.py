@@ -55,10 +55,15 @@ async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool 
         await asyncio.sleep(JOIN_PAUSE_S)
 
 
+def _with_members(node: JoiningNode, addresses: list[str]) -> list[str]:
+    """Those of `--join`, then the other members': a node that was named there may be gone for good."""
+    known = [one.address for one in node.membership.snapshot() if one.node != node.node]
+    return [*addresses, *(address for address in known if address not in (*addresses, node.address, ""))]
+
+
 async def join(node: JoiningNode, addresses: list[str]) -> None:
     """Be admitted. E may have been raised since the identity was made, so the clock is used only then."""
-    known = [member.address for member in node.membership.snapshot() if member.node != node.node]
-    response = await ask_to_join(node, addresses or known)
+    response = await ask_to_join(node, _with_members(node, addresses))
     await node.clock_bound.learn(response)
     await node.version.learn(response.promised_version, response.version)
     node.membership.merge(response.members)  # written, and synced with the identity
@@ -75,7 +80,7 @@ async def announce(node: JoiningNode, addresses: list[str]) -> None:
     """
     refusal = ""
     while True:
-        for address in addresses:
+        for address in _with_members(node, addresses):
             try:
                 response = await _ask(node, address)
             except UnavailableError:

@@ -292,6 +292,10 @@ class SimHost:
         self.damage, self.suspect = "", False
         self.clock.jump(0)  # a new machine's clock is set before it joins
         self.clock.lose_bound(0)
+        self.name_all_seeds()
+
+    def name_all_seeds(self) -> None:
+        """For a node that has forgotten the members: the one that it first joined through may be gone."""
         machines = range(1, self.shared.machines + 1)
         self.seeds = [address_of(machine) for machine in machines if machine != self.machine]
 

@@ -159,6 +159,8 @@ async def half_lost(scene: Scene) -> None:
     told = holds_records(host.disk)
     if half == "engine":
         host.store.wipe()
+        if host.seeds:
+            host.name_all_seeds()
     else:
         host.disk.wipe()
     scene.note(f"n{host.machine} is left without its {half}")
