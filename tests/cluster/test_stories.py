@@ -12,7 +12,8 @@ Virtual time, no chance: what is done to the nodes and what clients say is in th
     isolate n2, rejoin n2       nobody reaches the node; everybody does again
     clock n2 -10                its clock is set ten seconds back, and it does not know
     raise 1.5                   E is raised to so many seconds everywhere
-    fill n2                     its disk has no room left
+    fill n2, clear n2           its disk has no room left; it has room again
+    lead n2                     it is handed all leases
     unsynced n2                 the next sync of its engine fails
     join n4 n1 n2               n4, an empty machine, asks these nodes in turn to let it join
     wait 8                      so many seconds pass; catalogue leases last four
@@ -28,7 +29,9 @@ import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from tests.goldenlib import Command, golden_paths, run_golden
+from txndb.ranges.api import TransferLease
 from txndb.sim.clients import SimConnection
+from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sim.machine.host import QueryResult, SimHost
 from txndb.sql.session.session import Session
 
@@ -108,6 +111,21 @@ class Story:
     def _do_fill(self, node: str) -> None:
         disk = self._machines[node].disk
         disk.capacity_bytes -= disk.free_bytes()
+
+    def _do_clear(self, node: str) -> None:
+        self._machines[node].disk.capacity_bytes = FREE_BYTES
+
+    def _do_lead(self, node: str) -> None:
+        heir = self._machines[node].machine
+
+        async def hand_over(store):
+            for replica in list(store.leaders()):
+                store.handle(replica.range_id, TransferLease(replica.state.descriptor.start, heir), None)
+
+        for host in self._machines.values():
+            self._world.finish(host.incarnation.spawn(hand_over(self._world.node(host.machine).store)))
+        self._world.wait(0.1)
+        assert list(self._world.node(heir).store.leaders())
 
     def _do_unsynced(self, node: str) -> None:
         self._machines[node].store.fail_next_sync = True

@@ -729,6 +729,8 @@ class Node:
         found = [f"transaction {attempt.hex()}" for attempt in self.transactions]
         if not self.clock.within_bound():
             found.append("a doubt of its clock (T1)")
+        if self.store.full_peers or not self.store.has_room:
+            found.append("the news of a full disk (P1)")
         for replica in self.store.leaders():
             if replica.leaseholder is not None:
                 found += [

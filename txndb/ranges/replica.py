@@ -21,6 +21,7 @@ from txndb.clock import Clock
 from txndb.encoding.keys import CLUSTER, META
 from txndb.errors import DiskFullError, InternalError
 from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
 from txndb.ranges import api
@@ -72,7 +73,7 @@ def brings_data(command: Command) -> bool:
 class Room:
     """What a node has room for: shared by its replicas, kept by who looks at the disk (P1)."""
 
-    __slots__ = ("absent", "for_entries", "is_left", "pages")
+    __slots__ = ("absent", "for_entries", "full_peers", "is_left", "pages")
 
     def __init__(self) -> None:
         self.is_left = True
@@ -80,6 +81,8 @@ class Room:
         self.for_entries = True
         """For data that other leaders send. Without it they are told nothing, as if the message was lost: a node that
         wrote to the last byte could not start again."""
+        self.full_peers: set[NodeId] = set()
+        """The other members without room for data, by their last answers."""
         self.pages = Shelf()
         """In memory: rows as scans found them."""
         self.absent: set[NodeId] = set()
@@ -110,8 +113,6 @@ class Replica:
         """How often time passed since the last request."""
         self.out: Outbox = []
         """What is to be done, in order; the driver takes it after each step."""
-        self.peers_full = False
-        """Most replicas have no room for data: what was proposed all the same would never commit, nor what follows."""
         self.proposed_bytes = 0
         self.pace_bytes_per_s = 0
         """How fast the log may grow while a snapshot is under way (G8); 0: at any rate."""
@@ -122,9 +123,14 @@ class Replica:
 
     # -- what the leaseholder asks (`Leadership`) ----------------------------------------------------------
 
+    def _peers_are_full(self) -> bool:
+        """Most replicas have no room for data: what was proposed all the same would never commit, nor what follows."""
+        full = self._room.full_peers
+        return bool(full) and not quorum.holds(self.raft.config, lambda voter: node_of(voter) not in full)
+
     def propose(self, command: Command) -> int:
         """Append a command to the log; its index. Raises `NotLeader`, `ProposalDropped` or `DiskFullError`."""
-        if (self.peers_full or not self._room.is_left) and brings_data(command):
+        if (self._peers_are_full() or not self._room.is_left) and brings_data(command):
             # What ends a transaction that is under way must get through.
             whose = "the disks of most replicas are" if self._room.is_left else "the node's disk is"
             raise DiskFullError(f"{whose} full: no writes are taken until there is room again")

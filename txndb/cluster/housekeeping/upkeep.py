@@ -25,10 +25,8 @@ from txndb.ids import AttemptId, NodeId
 from txndb.limits import (
     LEASES_HANDOVER_US,
 )
-from txndb.raft import quorum
 from txndb.raft.types import ProposalDropped
 from txndb.ranges import api
-from txndb.ranges.descriptor import node_of
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import DecisionRecord, Prepared
@@ -117,8 +115,6 @@ class Upkeep:
         leaders = list(self._node.store.leaders())
         self._look_at_version(leaders)
         for replica in leaders:
-            if self._clock_watch.full or replica.peers_full:
-                self._look_at_room(replica)
             leaseholder = replica.leaseholder
             if leaseholder is not None:
                 if leaseholder.locks.entries:
@@ -133,10 +129,6 @@ class Upkeep:
             with suppress(UnavailableError):
                 leaseholder.close_timestamp()
             self._node.store.carry_out(replica)
-
-    def _look_at_room(self, replica: Replica) -> None:
-        full = self._clock_watch.full
-        replica.peers_full = not quorum.holds(replica.raft.config, lambda voter: node_of(voter) not in full)
 
     def _look_at_version(self, leads: Iterable[Replica]) -> None:
         if self._node.version.is_due() and any(replica.range_id == 1 for replica in leads):
@@ -155,6 +147,7 @@ class Upkeep:
         try:
             others = [member for member in node.all_members() if member.node != node.node]
             await self._clock_watch.look(others, None if node.identity.left_host else node.options.host_id)
+            node.store.full_peers = set(self._clock_watch.full)
             if (node.identity.cluster_id, node.node) in self._clock_watch.refused:
                 node.retire()
         finally:

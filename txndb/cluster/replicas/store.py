@@ -211,7 +211,6 @@ class Store:
         self._to_persist: list[tuple[Slot, Ready]] = []
         self._pump_due = False
         self._flushing = False
-        self._attesting = False
         self._flush_waiters: list[asyncio.Future[None]] = []
         self._births: dict[RangeId, RangeDescriptor] = {}
         """Right halves whose state is in the engine, not yet synced."""
@@ -235,6 +234,15 @@ class Store:
     def takes_entries(self) -> bool:
         """Whether it has room for what other leaders send."""
         return self._room.for_entries
+
+    @property
+    def full_peers(self) -> set[NodeId]:
+        """Members whose disks take no data."""
+        return self._room.full_peers
+
+    @full_peers.setter
+    def full_peers(self, nodes: set[NodeId]) -> None:
+        self._room.full_peers = nodes
 
     @property
     def absent(self) -> set[NodeId]:
