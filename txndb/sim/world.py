@@ -148,6 +148,7 @@ class World:
         host = SimHost(self.hosts[0].shared, len(self.hosts) + 1, [one.address for one in self.hosts])
         self._watch(host)
         self.hosts.append(host)
+        host.shared.added.append(host.machine)
         host.start()
 
     def _machinery(self, parts: Parts) -> Machinery:

@@ -152,6 +152,8 @@ class Machinery(msgspec.Struct, frozen=True):
     """Who is told what leaseholders promise."""
     moments: Moments = msgspec.field(default_factory=Moments)
     buckets: dict[str, Bucket] = msgspec.field(default_factory=dict)
+    added: list[int] = msgspec.field(default_factory=list)
+    """Machines that came during the run."""
 
     @property
     def loop(self) -> VirtualLoop:
@@ -296,7 +298,7 @@ class SimHost:
 
     def name_all_seeds(self) -> None:
         """For a node that has forgotten the members: the one that it first joined through may be gone."""
-        machines = range(1, self.shared.machines + 1)
+        machines = [*range(1, self.shared.machines + 1), *self.shared.added]
         self.seeds = [address_of(machine) for machine in machines if machine != self.machine]
 
     def move(self) -> None:
