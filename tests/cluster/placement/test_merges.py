@@ -119,3 +119,16 @@ def test_G5_nothing_is_left_of_a_half_that_was_hollow_at_the_merge(monkeypatch, 
         world.restart(3)
     world.must_be_sound()
     world.until(lambda: list(world.node(3).store.slots) == [1], 6)
+
+
+def test_G14_refused_merges_do_not_keep_each_other_going():
+    """Seed 6410: a refusal is written to the meta index, whose commit wait kept range 1 busy until the next try."""
+    world = PlaceWorld(3, 2, range_merge_after=1)
+    for node in world.running():
+        node.clock.error_bound_us = node.clock.latest_bound_us = 1_000_000
+    world.sql("BEGIN", "UPDATE t SET v = 'y' WHERE k = 1")
+    world.at(2, "ALTER TABLE t UNSPLIT ALL")
+    world.wait(3)
+    world.sql("COMMIT")
+    world.until(lambda: len(world.ranges()) == 1)
+    world.must_be_sound()

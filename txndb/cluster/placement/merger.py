@@ -41,6 +41,8 @@ HAND_OVER_S: Final = 2.5
 """A leader that has moved its own replica away goes on reporting the wish, so that its successor takes it up."""
 DOUBLINGS_MAX: Final = 6
 """Each try wakes both ranges: one that came to nothing is repeated ever more rarely."""
+PAUSE_US_MIN: Final = 500_000
+"""However short `range_merge_after` is: a refusal is written to the meta index, which may be what refuses the next."""
 
 
 class Neighbours(msgspec.Struct, frozen=True, array_like=True):
@@ -83,7 +85,7 @@ class Merger:
         )
         if not after_us or now_us - holder.meter.warm_us < after_us:
             return False
-        if count and now_us - tried_us < after_us << min(count - 1, DOUBLINGS_MAX):
+        if count and now_us - tried_us < max(after_us, PAUSE_US_MIN) << min(count - 1, DOUBLINGS_MAX):
             return False
         start = state.descriptor.start
         return (
