@@ -130,3 +130,15 @@ def test_the_command_exits_1_on_a_violation_with_the_line_that_replays_it() -> N
 )
 def test_the_command_refuses_nonsense(argv: list[str]) -> None:
     assert _command(*argv).exit_code == 2
+
+
+def test_a_damaged_machine_is_replaced_once():
+    """Seed 7878: each failed start asked for it, and the last one wiped the replacement."""
+    world = World(draw_options(1), toy_parts())
+    host = world.hosts[1]
+    host.suspect = True
+    for _ in range(2):
+        world._replace(host)
+        host.kill()
+    world.loop.bury()
+    assert host.boots == 1

@@ -506,8 +506,9 @@ class World:
         Scene.start(host)
 
     def _replace(self, host: SimHost) -> None:
-        """A node found its data damaged: its machine is replaced by an empty one, or is gone for good."""
-        if not host.alive:
+        """A node found its data damaged: its machine is replaced by an empty one, or is gone for good. Once,
+        however many starts have failed: the empty one may be a voter by now."""
+        if not host.alive and (host.damage or host.suspect):
             host.wipe()
             host.lost = host.gone_for_good
             Scene.start(host)
