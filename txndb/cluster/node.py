@@ -471,7 +471,9 @@ class Node:
         self.cache.insert(descriptor)
         self.placement.on_news()
         slot = self.store.slots.get(descriptor.range_id)
-        if slot is not None and slot.replica.leaseholder is not None:
+        holder = slot.replica.leaseholder if slot is not None else None
+        # A freeze moves nothing, and writing it down would lock range 1, which may be the left half of this merge.
+        if holder is not None and holder.state.freeze is None:
             self.upkeep.index.publish(descriptor)
 
     def on_checksum(self, replica: Replica, effect: Effect) -> None:

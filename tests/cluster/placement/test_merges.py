@@ -121,8 +121,17 @@ def test_G5_nothing_is_left_of_a_half_that_was_hollow_at_the_merge(monkeypatch, 
     world.until(lambda: list(world.node(3).store.slots) == [1], 6)
 
 
-def test_G14_refused_merges_do_not_keep_each_other_going():
-    """Seed 6410: a refusal is written to the meta index, whose commit wait kept range 1 busy until the next try."""
+def test_G14_a_merge_that_is_refused_is_tried_ever_more_rarely():
+    world = PlaceWorld(3, 2, range_merge_after=1, rebalance=False)  # each leader counts its own tries
+    world.sql("BEGIN", "UPDATE t SET v = 'y' WHERE k = 1")
+    world.at(2, "ALTER TABLE t UNSPLIT ALL")
+    before = world.ranges()[0].generation
+    world.wait(30)
+    assert 2 <= world.ranges()[0].generation - before <= 8
+
+
+def test_G14_a_merge_into_range_1_does_not_stand_in_its_own_way():
+    """Seed 6410: the freeze was written to the meta index, and a long commit wait kept that locked."""
     world = PlaceWorld(3, 2, range_merge_after=1)
     for node in world.running():
         node.clock.error_bound_us = node.clock.latest_bound_us = 1_000_000
