@@ -206,8 +206,10 @@ def test_a_value_that_cannot_be_sent_is_an_error_of_its_statement(server: Servin
     assert (codes(got), got[-1]) == (["XX000"], ReadyForQuery("E"))
 
 
-@pytest.mark.parametrize(("fault", "code"), [(MemoryError, "53200"), (RecursionError, "54000")])
-def test_a_query_too_large_to_run_is_answered_and_fails_its_block(
+@pytest.mark.parametrize(
+    ("fault", "code"), [(MemoryError, "53200"), (RecursionError, "54000"), (TypeError, "XX000")]
+)
+def test_any_exception_of_a_query_is_answered_and_fails_its_block(
     server: Serving, raw: Raw, fault: type[Exception], code: str
 ) -> None:
     def too_large(word: str, sql: str, params: Any) -> Any:
@@ -219,6 +221,22 @@ def test_a_query_too_large_to_run_is_answered_and_fails_its_block(
     raw.send(frontend.query("SELECT 1"))
     got = raw.until_ready()
     assert (codes(got), got[-1]) == ([code], ReadyForQuery("E"))
+
+
+@pytest.mark.parametrize("step", ["prepare", "bind", "run_portal", "sync"])
+def test_an_internal_error_in_an_extended_batch_is_logged_and_the_connection_goes_on(
+    server: Serving, raw: Raw, step: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def broken(*args: Any, **options: Any) -> Any:
+        delattr(server.sessions[0], step)
+        raise TypeError("a bug")
+
+    setattr(server.sessions[0], step, broken)
+    raw.send(extended("SELECT 1"), frontend.SYNC, extended("SELECT 3"), frontend.SYNC)
+    got = raw.until_ready(2)
+    assert (codes(got), got[-1]) == (["XX000"], ReadyForQuery("I"))
+    assert DataRow([b"3"]) in got
+    assert "TypeError: a bug" in caplog.text
 
 
 def test_a_long_batch_is_answered_before_its_sync(raw: Raw) -> None:

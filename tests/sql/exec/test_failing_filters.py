@@ -4,6 +4,7 @@ import pytest
 
 from tests.cluster.leaseworld import leased
 from txndb.errors import TxndbError
+from txndb.sql.exec import codegen
 
 
 def is_locked(world, statement):
@@ -50,3 +51,13 @@ def test_rows_that_are_chosen_again_ask_the_subquery_of_their_view_again():
     world.wait(1)
     world.execute(other, "COMMIT")
     assert world.finish(waiting).rows == [(11,)]
+
+
+@pytest.mark.parametrize("query", ["SELECT k", "SELECT count(*)", "DELETE"])
+def test_an_internal_error_in_a_pushed_down_filter_fails_only_its_statement(query, monkeypatch):
+    world = leased()
+    monkeypatch.setattr(codegen, "source_namespace", lambda: {"int4_div": None})
+    with pytest.raises(TxndbError) as raised:
+        world.at(2, f"{query} FROM t WHERE 1 / v > 0")
+    assert raised.value.code == "XX000"
+    assert world.at(2, "SELECT k FROM t") == [(1,)]

@@ -12,6 +12,7 @@ Invariants:
    has failed; each Sync and each Query is answered by exactly one ReadyForQuery.
 4. If the commit at Sync fails, the CommandComplete still in `_out` is withdrawn: the client sees the error instead.
 5. However the connection ends, its session is closed (rolled back) and its place is given back.
+6. Any exception while a message is answered fails the statement, not the connection. Internal errors are logged.
 
 It does not interpret SQL or values. Driven by asyncio and the session.
 """
@@ -61,6 +62,8 @@ CHUNK_BYTES: Final = 256 * 1024
 """Rows are encoded in pieces of about so much at most: a few milliseconds."""
 MESSAGES_PER_TURN: Final = 8
 """Messages of one client answered before the node's other work has a turn: a pipeline may be thousands."""
+
+_INTERNAL_ERROR: Final = "internal error; the node's log has the details"
 
 log = logging.getLogger(__name__)
 
@@ -143,7 +146,7 @@ class PgConnection:
             last = ShutdownError("terminating connection due to administrator command")
         elif task.exception() is not None:
             log.error("connection %d ended by a fault", self.process_id, exc_info=task.exception())
-            last = InternalError("internal error; the node's log has the details")
+            last = InternalError(_INTERNAL_ERROR)
         self.stream.hang_up(b"" if last is None else error_response(last, "FATAL"))
 
     # the server's side
@@ -212,6 +215,19 @@ class PgConnection:
         self._out.append(error_response(error, "FATAL"))
         self.stream.flush()
         raise GoneError
+
+    def _statement_error(self, error: Exception) -> TxndbError:
+        """Return the error that the client is sent for an exception, and log it if it is an internal error."""
+        if isinstance(error, RecursionError):
+            return LimitError("statement is nested too deeply")
+        if isinstance(error, MemoryError):
+            return sql_error("53200", "out of memory")
+        sent = error if isinstance(error, TxndbError) else InternalError(_INTERNAL_ERROR)
+        if sent.code == "XX000":
+            log.error(
+                "connection %d: a statement failed: %s", self.process_id, sent.detail or error, exc_info=error
+            )
+        return sent
 
     def _say(self, error: TxndbError) -> None:
         """An error of a statement; some end the connection."""
@@ -300,12 +316,10 @@ class PgConnection:
                 pending = handlers[kind](self, message)
                 if pending is not None:
                     await pending
-            except TxndbError as error:
-                await self._extended_error(error)
-            except RecursionError:
-                await self._extended_error(LimitError("statement is nested too deeply"))
-            except MemoryError:
-                await self._extended_error(sql_error("53200", "out of memory"))
+            except GoneError:
+                raise
+            except Exception as error:  # noqa: BLE001 - see invariant 6
+                await self._extended_error(self._statement_error(error))
             if len(out) > OUT_PIECES_FLUSH:
                 stream.flush()
             if stream.writing_paused:
@@ -425,9 +439,9 @@ class PgConnection:
         self._skipping = False
         try:
             await self._session.sync()
-        except TxndbError as error:
+        except Exception as error:  # noqa: BLE001 - see invariant 6
             self.stream.withdraw_complete()
-            self._say(error)
+            self._say(self._statement_error(error))
         self._ready()
 
     def _ready(self) -> None:
@@ -501,12 +515,10 @@ class PgConnection:
                     raise GoneError
             if answered >= 0:
                 self._out.append(backend.EMPTY_QUERY)
-        except TxndbError as error:
-            await self._simple_error(error)
-        except RecursionError:
-            await self._simple_error(LimitError("statement is nested too deeply"))
-        except MemoryError:
-            await self._simple_error(sql_error("53200", "out of memory"))
+        except GoneError:
+            raise
+        except Exception as error:  # noqa: BLE001 - see invariant 6
+            await self._simple_error(self._statement_error(error))
         finally:
             close = getattr(results, "aclose", None)
             if close is not None:

@@ -13,7 +13,6 @@ Invariants:
 
 from __future__ import annotations
 
-import logging
 import struct
 from collections.abc import Sequence
 from typing import Any, Final
@@ -26,8 +25,6 @@ from txndb.server.pg.contract import Decoder, TypeIO, WireColumn, WireSession
 CACHE_ENTRIES_MAX: Final = 1024
 _UNSENDABLE: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
 """What encoders raise for a value that is none of their type's."""
-
-log = logging.getLogger(__name__)
 
 
 class Shape:
@@ -44,7 +41,6 @@ class Shape:
         try:
             return self._encode(rows)
         except _UNSENDABLE as error:
-            log.exception("a result cannot be sent")
             raise InternalError(
                 "a value of the result cannot be sent as its column's type",
                 detail=f"{type(error).__name__}: {error}",

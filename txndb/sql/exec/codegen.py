@@ -116,9 +116,7 @@ class Codegen:
                 return expr.id not in self.nonnull
             case IsTest() | IsDistinct() | MakeArray():
                 return False
-            case Call(strict=True):
-                return (expr.cast is False and not expr.operator) or any(self.nullable(a) for a in expr.args)
-            case And() | Or() | Not():
+            case Call(never_null=True) | And() | Or() | Not():
                 return any(self.nullable(a) for a in expr.children())
         return True
 

@@ -14,28 +14,32 @@ LIMIT stays right).
 Invariants:
 1. A program is deterministic: equal bytes give equal answers on every node.
 2. An error raised by a condition is the SQL error of the statement, as if it had been evaluated at the gateway.
+   Any other exception becomes XX000: a program changes nothing, so its failure is no reason to stop the node.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from txndb.encoding.generated import define
 from txndb.encoding.rows import reader, row_codec, written
-from txndb.errors import InternalError
+from txndb.errors import InternalError, TxndbError
 from txndb.sql import types
 from txndb.sql.exec.codegen import Codegen, cannot_fail, row_tuple
 from txndb.sql.exec.digests import Groups, Rows, compile_digest
 from txndb.sql.exec.table import IndexCodec, TableCodec
+from txndb.sql.plan.coerce import relabel
 from txndb.sql.plan.expr import And, Bound, Call, Col, Const, InList, IsTest, Not, Or, Param, walk
 from txndb.sql.types.core import BOOL, TEXT, type_by_oid
 from txndb.storage.mvcc import Digester
 from txndb.txn.api import Predicate
 
+A = TypeVar("A")
+T = TypeVar("T")
 SHAPES_KEPT: Final = 512
 PROGRAMS_KEPT: Final = 512
 
@@ -189,7 +193,7 @@ def _read_cast(arg: Bound, oid: int, typmod: int) -> Bound:
     if found is None:
         raise InternalError(f"no cast from {arg.type} to {target}")
     if found.fn is None:
-        return Call(target, "relabel", (arg,), lambda v: v, "{0}", cast=True)
+        return relabel(arg, target)
     return Call(target, "cast", (arg,), found.fn, found.source, True, "i", found.needs, cast=True)
 
 
@@ -206,15 +210,38 @@ class ProgramCompiler:
             shape, kinds, values = _decode(program)
             make = self._shapes.get(shape)
             if make is None:
-                make = _compile_shape(shape)
+                make = _contained(_compile_shape)(shape)
                 if len(self._shapes) >= SHAPES_KEPT:
                     self._shapes.clear()
                 self._shapes[shape] = make
-            found = make([_unplain(v, k) for v, k in zip(values, kinds, strict=True)])
+            found = _contained(make)([_unplain(v, k) for v, k in zip(values, kinds, strict=True)])
+            found = _contained_digester(found) if isinstance(found, Digester) else _contained(found)
             if len(self._programs) >= PROGRAMS_KEPT:
                 self._programs.clear()
             self._programs[program] = found
         return found
+
+
+def _contained(function: Callable[[A], T]) -> Callable[[A], T]:
+    """Wrap a part of a program so that it raises nothing but errors of its statement."""
+
+    def call(argument: A) -> T:
+        try:
+            return function(argument)
+        except TxndbError:
+            raise
+        except Exception as error:
+            raise InternalError("internal error in a pushed-down expression", detail=repr(error)) from error
+
+    return call
+
+
+def _contained_digester(digester: Digester) -> Digester:
+    def start() -> tuple[Callable[[bytes], int], Callable[[], bytes]]:
+        take, answer = digester.start()
+        return _contained(take), answer
+
+    return Digester(start, digester.rows_max)
 
 
 def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | Digester]:

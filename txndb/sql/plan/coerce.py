@@ -64,7 +64,7 @@ def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, positio
         return expr
     if context == "e" and source.oid == target.oid and target.typmod < 0:
         # the value stays, its modifier is forgotten
-        return Call(target, f"relabel {target.oid}", (expr,), _same, "{0}", True, "i", None, False, True)
+        return relabel(expr, target)
     if context == "e" and target.oid in resolve.POLYMORPHIC and can_coerce(source.oid, target.oid):
         return expr  # it is of its own type, as an argument would be
     if source.oid == UNKNOWN.oid:
@@ -212,7 +212,12 @@ def retype(expr: Bound, target: SqlType) -> Bound:
         return Const(target, expr.value)
     if expr.type.oid == target.oid and target.typmod < 0 and not isinstance(expr, Param):
         return expr
-    return Call(target, f"relabel {target.oid}", (expr,), _same, "{0}", True, "i", None, False, True)
+    return relabel(expr, target)
+
+
+def relabel(expr: Bound, target: SqlType) -> Call:
+    """Make a cast that changes the type and leaves the value as it is."""
+    return Call(target, f"relabel {target.oid}", (expr,), _same, "{0}", cast=True, never_null=True)
 
 
 def common_type(types: Sequence[SqlType], what: str, *, position: int = 0) -> SqlType:

@@ -101,6 +101,8 @@ class Call(Bound, frozen=True):
     needs: str | None = None
     operator: bool = False
     cast: bool = False
+    never_null: bool = False
+    """The result is not NULL unless an argument is. Strictness does not imply this: `j ->> 'k'` is strict."""
 
     def children(self) -> tuple[Bound, ...]:
         return self.args

@@ -100,7 +100,8 @@ def make_operator(st: Statement, name: str, left: Bound | None, right: Bound) ->
         found.strict,
         found.volatility,
         found.needs,
-        True,
+        operator=True,
+        never_null=found.never_null,
     )
 
 

@@ -31,6 +31,7 @@ class Operator(msgspec.Struct, frozen=True):
     strict: bool = True
     needs: str | None = None
     volatility: str = "i"
+    never_null: bool = False
 
 
 @lru_cache(maxsize=4096)
@@ -50,7 +51,8 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
         fn, needs = row.build(arg_types)
         source = None
     volatility = "s" if needs else "i"
-    return Operator(name, concrete(row.result, element), arg_types, fn, source, row.strict, needs, volatility)
+    result = concrete(row.result, element)
+    return Operator(name, result, arg_types, fn, source, row.strict, needs, volatility, row.never_null)
 
 
 def _choose(

@@ -39,6 +39,8 @@ class OperatorRow(msgspec.Struct, frozen=True):
     needs: str | None = None
     build: Build | None = None
     strict: bool = True
+    never_null: bool = False
+    """The result is not NULL unless an argument is, so that compiled code need not test it."""
 
 
 Rows = Iterator[tuple[str, OperatorRow]]
@@ -314,13 +316,17 @@ def _rows_of_types() -> Rows:
     yield "%", OperatorRow((25, 25), _BOOL, trigrams.is_similar, None, "session")
 
 
+def _never_null(rows: Rows) -> Rows:
+    return ((name, msgspec.structs.replace(row, never_null=True)) for name, row in rows)
+
+
 def _collect() -> dict[str, list[OperatorRow]]:
     table: dict[str, list[OperatorRow]] = {}
     for section in (
-        _natural_comparisons(),
+        _never_null(_natural_comparisons()),
         _other_comparisons(),
-        _int_arithmetic(),
-        _float_and_numeric(),
+        _never_null(_int_arithmetic()),
+        _never_null(_float_and_numeric()),
         _temporal_arithmetic(),
         _text_rows(),
         _array_rows(),
