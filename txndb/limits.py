@@ -20,8 +20,8 @@ STATEMENT_BYTES_MAX: Final = 16 * 1024 * 1024
 PARAMETERS_MAX: Final = 65_535
 STATEMENT_TOKENS_MAX: Final = 500_000
 """Words, constants and marks in one message of statements: each costs time and memory in every step of planning."""
-STATEMENT_TURN_TOKENS: Final = 5_000
-"""Scanning and parsing a long statement lets others run after so many: some 15 ms."""
+STATEMENT_TURN_STEPS: Final = 2_000
+"""Parsing, planning and compiling let other tasks run after this many tokens or expression nodes: about 15 ms."""
 TARGETS_MAX: Final = 1664
 """Columns of a query's result, as in PostgreSQL: the wire counts them in 16 bits."""
 STATEMENT_DEPTH_MAX: Final = 128

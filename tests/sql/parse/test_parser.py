@@ -169,7 +169,7 @@ def test_parse_one_wants_exactly_one() -> None:
         "SELECT " + "NOT " * 5000 + "a",
         "SELECT " + "f(" * 5000 + "1" + ")" * 5000,
         "SELECT 1" + " + 1" * 5000,
-        "SELECT 1" + " UNION SELECT 1" * 2000,
+        "SELECT 1" + " UNION SELECT 1 EXCEPT SELECT 1" * 1000,
         "SELECT " + "(SELECT " * 2000 + "1" + ")" * 2000,
         "SELECT a" + "[1]" * 5000,
         "SELECT " + "CASE WHEN a THEN " * 2000 + "1" + " END" * 2000,

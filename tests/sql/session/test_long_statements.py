@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from types import CodeType
 from typing import Any, TypeVar
 
 import pytest
 
 from tests.sql.harness import Database, error_of, rows, run_async
 from txndb import limits
+from txndb.encoding import generated
 from txndb.errors import QueryCanceledError, TxndbError
 from txndb.sql.exec.codegen import Codegen
-from txndb.sql.exec.operators import constantrows
-from txndb.sql.parse import ast
+from txndb.sql.parse import ast, precedence
+from txndb.sql.parse.tokens import check_length
+from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.physical import Plan
 from txndb.sql.plan.planner import plan_statement
 from txndb.sql.plan.scope import Statement
@@ -90,7 +93,7 @@ def test_in_with_ten_thousand_parameters(monkeypatch: pytest.MonkeyPatch) -> Non
             sql = f"SELECT k FROM t WHERE {column} IN ({_parameters(1, 10_000)}) ORDER BY k"
             made, turns = await _turns(session.prepare(name, sql))
             assert len(made.param_oids) == 10_000
-            assert turns > 2 * 20_000 // limits.STATEMENT_TURN_TOKENS, "scanner and parser pause"
+            assert turns > 2 * 20_000 // limits.STATEMENT_TURN_STEPS, "scanner and parser pause"
             session.bind("", name, [*range(50, 10_050)])
             assert (await session.run_portal("", final=True)).rows == [(i,) for i in range(50, 101)]
         assert len(planned) == 2, "a described statement's plan is the one that runs"
@@ -113,7 +116,7 @@ def test_insert_with_sixty_five_thousand_parameters(monkeypatch: pytest.MonkeyPa
         monkeypatch.setattr(Codegen, "function", counted)
         made, turns = await _turns(session.prepare("", sql))
         assert len(made.param_oids) == 65_001
-        assert turns > 2 * 130_000 // limits.STATEMENT_TURN_TOKENS
+        assert turns > 2 * 130_000 // limits.STATEMENT_TURN_STEPS
         assert not compiled, "what is only picked needs no code"
         monkeypatch.undo()
         session.bind("", "", [value for i in range(count) for value in (i, -i, str(i))])
@@ -132,11 +135,11 @@ def test_long_lists_of_other_cells_are_compiled_in_chunks() -> None:
         await session.execute(
             "CREATE TABLE u (k SERIAL PRIMARY KEY, c VARCHAR(5), n NUMERIC(6, 2), v INT DEFAULT 7)"
         )
-        count = 4 * constantrows.CHUNK_ROWS + 3
+        count = 4 * 256 + 3
         values = ", ".join(f"(${i + 1}, {i}.125 + 0, DEFAULT)" for i in range(count))
         made, turns = await _turns(session.prepare("", f"INSERT INTO u (c, n, v) VALUES {values}"))
         assert len(made.param_oids) == count
-        assert turns >= count // constantrows.CHUNK_ROWS
+        assert turns >= count // 256
         session.bind("", "", [f"c{i}" for i in range(count)])
         assert (await session.run_portal("", final=True)).tag == f"INSERT 0 {count}"
         sql = "SELECT count(DISTINCT k), count(DISTINCT c), sum(n - floor(n)), sum(v) FROM u"
@@ -161,7 +164,7 @@ def test_a_long_simple_query_pauses_and_names_the_place_of_its_errors() -> None:
 
         tag, turns = await _turns(simple(f"INSERT INTO t VALUES {values}"))
         assert tag == "INSERT 0 5000"
-        assert turns > 35_000 // limits.STATEMENT_TURN_TOKENS
+        assert turns > 35_000 // limits.STATEMENT_TURN_STEPS
         assert await simple(f"DELETE FROM t; INSERT INTO t VALUES {values}") == "DELETE 5000 INSERT 0 5000"
         for sql, code in (
             (f"INSERT INTO t VALUES {values} oops", "42601"),
@@ -200,22 +203,134 @@ def test_a_result_has_as_many_columns_as_postgresql_allows() -> None:
     run_async(run())
 
 
-def test_case_of_many_branches() -> None:
+def _joined(separator: str, term: str, count: int) -> str:
+    return separator.join(term.format(i) for i in range(count))
+
+
+_COUNT = "SELECT count(*) FROM t WHERE "
+_LONG: dict[str, tuple[str, list[tuple[object, ...]]]] = {
+    "or of keys": (_COUNT + _joined(" OR ", "k = {}", 2000), [(3,)]),
+    "or": (_COUNT + _joined(" OR ", "v + {} = 1999", 2000), [(1,)]),
+    "not or": (_COUNT + "NOT (" + _joined(" OR ", "v + {} = 1999", 2000) + ")", [(1,)]),
+    "or as a value": (f"SELECT {_joined(' OR ', 'v < {}', 2000)} FROM t", [(True,), (False,), (None,)]),
+    "and": (_COUNT + _joined(" AND ", "v <> {}", 2000), [(1,)]),
+    "sum in a filter": (_COUNT + _joined(" + ", "v", 120) + " = 60000", [(1,)]),
+    "concatenation": (f"SELECT length({_joined(' || ', 'w', 120)}) FROM t", [(120,), (120,), (None,)]),
+    "in": (_COUNT + f"v IN ({_joined(', ', '{}', 12_000)})", [(2,)]),
+    "in of expressions": (_COUNT + f"v IN ({_joined(', ', '{} + 1', 2000)})", [(1,)]),
+    "in of rows": (_COUNT + f"(k, v) IN ({_joined(', ', '(1, {})', 2000)})", [(1,)]),
+    "array": (_COUNT + f"v = ANY (ARRAY[{_joined(', ', '{}', 5000)}])", [(1,)]),
+    "values": (f"SELECT sum(a) FROM (VALUES {_joined(', ', '({} + 1)', 2000)}) x (a)", [(2_001_000,)]),
+    "case": (
+        f"SELECT CASE {_joined(' ', 'WHEN v = {0} THEN nullif({0}, 500)', 5001)} ELSE -1 END FROM t",
+        [(None,), (5000,), (-1,)],
+    ),
+    "case with an operand": (
+        f"SELECT CASE v + 1 {_joined(' ', 'WHEN {0} THEN {0}', 2000)} END FROM t",
+        [(501,), (None,), (None,)],
+    ),
+    "coalesce": (f"SELECT coalesce({_joined(', ', 'v + {}', 2000)}, 7) FROM t", [(500,), (5000,), (7,)]),
+    "union all": (_joined(" UNION ALL ", "SELECT {}", 1000), [(i,) for i in range(1000)]),
+    "union": (_joined(" UNION ", "SELECT {} % 2", 1000), [(0,), (1,)]),
+    "intersect": (_joined(" INTERSECT ", "SELECT k FROM t WHERE k <> {} + 2", 300), [(1,)]),
+    "except": ("SELECT k FROM t EXCEPT " + _joined(" EXCEPT ", "SELECT {} + 2", 1000), [(1,)]),
+    "aggregates": (
+        f"SELECT {_joined(', ', 'max(k + {})', 1000)} FROM t",
+        [tuple(range(3, 1003))],
+    ),
+}
+
+
+@pytest.mark.parametrize("name", _LONG)
+def test_a_long_statement_is_answered_and_compiled_in_short_functions(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Python's compiler cannot be interrupted, and takes more than linear time."""
+    sql, expected = _LONG[name]
+    lengths = [0]
+
+    def measured(source: str) -> CodeType:
+        lengths.append(len(source))
+        return compile(source, "<generated>", "exec")
+
     async def run() -> None:
         session = await _opened()
-        await session.execute("INSERT INTO t VALUES (1, 500, 'x'), (2, 9999999, 'x')")
-        branches = " ".join(f"WHEN v = {i} THEN {2 * i}" for i in range(1000))
-        found = await rows(session, f"SELECT CASE {branches} ELSE -1 END FROM t ORDER BY k")
-        assert found == [(1000,), (-1,)]
-        too_many = " ".join(f"WHEN v = {i} THEN {2 * i}" for i in range(5_000))
-        try:
-            found = await rows(session, f"SELECT CASE {too_many} END FROM t ORDER BY k")
-        except TxndbError as error:
-            assert error.code == "54001"
-        else:
-            assert found == [(1000,), (None,)], "Python 3.13 compiles what is nested so deeply"
+        await session.execute("INSERT INTO t VALUES (1, 500, 'x'), (2, 5000, 'y'), (3, NULL, NULL)")
+        monkeypatch.setattr(generated, "_compile", measured)
+        found, turns = await _turns(_simple(session, sql))
+        assert found == expected
+        assert turns >= sql.count(" ") // limits.STATEMENT_TURN_STEPS
+        assert max(lengths) < 40_000
 
     run_async(run())
+
+
+async def _simple(session: Session, sql: str) -> list[tuple[Any, ...]]:
+    return [row async for result in session.simple(sql) for row in result.rows]
+
+
+def test_a_chain_of_set_operations_resolves_its_types_from_left_to_right() -> None:
+    async def run() -> None:
+        session = await _opened()
+        found = await rows(
+            session, "SELECT 1 UNION SELECT NULL UNION SELECT NULL UNION SELECT '2' UNION SELECT 2.5"
+        )
+        assert [str(value) for (value,) in found] == ["1", "None", "2", "2.5"]
+        assert (await error_of(session, "SELECT NULL UNION SELECT NULL UNION SELECT 1")).code == "42804"
+        three = "SELECT 1 FROM generate_series(1, 3)"
+        assert await rows(session, f"{three} EXCEPT ALL SELECT 1 EXCEPT ALL SELECT 1") == [(1,)]
+
+    run_async(run())
+
+
+@pytest.mark.parametrize("step", [(ExprBinder, "operator"), (Codegen, "function"), (precedence, "_binary")])
+def test_a_cancel_ends_a_long_statement_in_the_midst_of_any_step(
+    step: tuple[object, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        session = await _opened()
+        original, calls = getattr(*step), []
+
+        def cancelling(*args: Any) -> Any:
+            if not calls:
+                asyncio.get_running_loop().call_soon(session.cancel)
+            calls.append(None)
+            return original(*args)
+
+        monkeypatch.setattr(*step, cancelling)
+        assert (await error_of(session, _COUNT + _joined(" OR ", "v < {}", 6000))).code == "57014"
+        assert len(calls) <= (10 if step[0] is Codegen else limits.STATEMENT_TURN_STEPS)
+
+    run_async(run())
+
+
+def test_statement_timeout_covers_parsing() -> None:
+    async def run() -> None:
+        session = await _opened()
+        await session.execute("SET statement_timeout = 1")
+        assert (await error_of(session, _COUNT + _joined(" OR ", "v < {}", 20_000) + " oops")).code == "57014"
+
+    run_async(run())
+
+
+def test_others_run_while_a_long_filter_is_evaluated() -> None:
+    async def run() -> None:
+        session = await _opened()
+        await session.execute("INSERT INTO t SELECT i, 0 FROM generate_series(1, 1000) i")
+        sql = _COUNT + _joined(" OR ", "v > {}", 1000)
+        await _simple(session, sql)
+        found, turns = await _turns(_simple(session, sql))
+        assert found == [(0,)]
+        assert turns >= 20
+
+    run_async(run())
+
+
+def test_a_text_with_far_too_many_tokens_is_refused_before_it_is_scanned() -> None:
+    terms = limits.STATEMENT_TOKENS_MAX // 4
+    check_length("1e+5 = 'a''b' OR " * (terms - 1))
+    with pytest.raises(TxndbError, match="words, constants and marks"):
+        check_length("1e+5 = 'a''b' OR " * terms)
 
 
 def test_plans_are_kept_by_number_and_by_weight() -> None:

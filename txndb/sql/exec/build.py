@@ -16,6 +16,7 @@ from txndb.sql.exec.codegen import (
     batch_project,
     batch_value,
     row_condition,
+    row_list,
     row_tuple,
 )
 from txndb.sql.exec.committed import Chosen, KeysOf
@@ -26,7 +27,7 @@ from txndb.sql.exec.operators.aggregate import DigestedAggregate, aggregate_oper
 from txndb.sql.exec.operators.append import Append
 from txndb.sql.exec.operators.apply import Apply, KeyedRows
 from txndb.sql.exec.operators.claims import Claims, Target
-from txndb.sql.exec.operators.constantrows import CHUNK_ROWS, LongRows, plain_rows
+from txndb.sql.exec.operators.constantrows import plain_rows
 from txndb.sql.exec.operators.distinct import Distinct
 from txndb.sql.exec.operators.functionrows import function_rows, one_by_one
 from txndb.sql.exec.operators.join import HashJoin, LoopJoin
@@ -52,8 +53,6 @@ class Builder:
     def __init__(self, catalog: Catalog, param_count: int) -> None:
         self.catalog = catalog
         self.param_count = param_count
-        self.unfinished: list[LongRows] = []
-        """What is compiled in turns, or when it first runs."""
         self.may_write = False
         """Whether the plan calls a volatile function of a user's."""
         self._locking = 0
@@ -169,13 +168,7 @@ class Builder:
 
     def constant(self, exprs: Sequence[Sequence[Bound]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
         """`(_, p, ctx) -> rows` of expressions without columns."""
-        plain = plain_rows(exprs, self.param_count)
-        if plain is not None:
-            return plain
-        rows = LongRows(exprs, self.gen)
-        if len(exprs) > CHUNK_ROWS:
-            self.unfinished.append(rows)
-        return rows
+        return plain_rows(exprs, self.param_count) or row_list(self.gen(), exprs)
 
     # --- rows to rows
 

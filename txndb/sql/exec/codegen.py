@@ -8,6 +8,8 @@ Invariants:
 1. Each subexpression is evaluated at most once per row, arguments left to right.
 2. Only names of this module's making occur in the source; values and functions come in through the namespace, so no
    text of a user's is ever compiled.
+3. No function is long or deeply nested, for Python compiles each in one piece, in more than linear time, and refuses
+   deep ones. Long lists are regrouped into trees, and what exceeds a function's bounds becomes a function of its own.
 """
 
 from __future__ import annotations
@@ -15,13 +17,16 @@ from __future__ import annotations
 import re
 import warnings
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from itertools import islice
+from operator import itemgetter
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray
 from txndb.errors import InternalError, sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     And,
@@ -53,11 +58,19 @@ from txndb.sql.types.functions.arrays import array_of_arrays
 from txndb.sql.types.nested.records import record_class
 from txndb.sql.types.ordering import elements, group_key
 
+T = TypeVar("T")
 Row = tuple[Any, ...]
 Batch = Callable[[Sequence[Row], Sequence[Any], Any], list[Any]]
 warnings.filterwarnings("ignore", category=SyntaxWarning, module="<(expression|filter)>")
 """`5 IS NULL` becomes `5 is None`, which Python has an opinion of."""
 _PLACEHOLDER = re.compile(r"\{(\d+)\}")
+FUNCTION_NODES: Final = 500
+"""Once a function has this many nodes, further subexpressions become functions of their own, unless they are small."""
+FUNCTION_DEPTH: Final = 24
+"""Python's parser takes 200 nested parentheses, and one node may open several."""
+SMALL_NODES: Final = 12
+LIST_ITEMS_MAX: Final = 64
+"""Longer lists of operands, values or CASE arms are regrouped."""
 _SIMPLE = re.compile(r"\w+(\[\d+\])?\Z")
 
 
@@ -82,6 +95,12 @@ class Codegen:
         """Locals of the `Let`s around."""
         self._temps = 0
         self._guards = 0
+        self.may_yield = True
+        """Whether the code may pause at yield points. A leaseholder's may not."""
+        self._nodes = 0
+        self._depth = 0
+        self._free: set[str] = set()
+        """The row and the operands that the source reads, which a function of its own must be given."""
 
     # --- names
 
@@ -122,6 +141,8 @@ class Codegen:
 
     def value(self, expr: Bound) -> str:
         """An expression giving the value."""
+        yield_point()
+        self._nodes += 1
         match expr:
             case Const():
                 return self._const(expr.value)
@@ -131,10 +152,49 @@ class Codegen:
                 slot = self.layout.get(expr.id)
                 if slot is None:
                     raise InternalError(f"column {expr.name} ({expr.id}) is not in the input")
+                self._free.add("r")
                 return self.cell.format(slot)
-            case Call():
-                return self._call(expr)
-        return _VALUES[type(expr)](self, expr)
+        if self._is_full(expr):
+            return self._separately(Codegen.value, expr)
+        self._depth += 1
+        source = self._call(expr) if isinstance(expr, Call) else _VALUES[type(expr)](self, expr)
+        self._depth -= 1
+        return source
+
+    def _is_full(self, expr: Bound) -> bool:
+        """Whether the function has no room left for the expression."""
+        if self._depth < FUNCTION_DEPTH and self._nodes < FUNCTION_NODES:
+            return False
+        return next(islice(walk(expr), SMALL_NODES, None), None) is not None
+
+    def _separately(self, make: Callable[[Codegen, Bound], str], expr: Bound) -> str:
+        """Compile the expression as a function of its own, and return the source of a call to it."""
+        part = Codegen(self.layout, self.param_count, self.nonnull)
+        part.cell, part.may_yield, part._guards = self.cell, self.may_yield, self._guards
+        part._operands, part._temps = self._operands[-1:], self._temps
+        source = make(part, expr)
+        if self.may_yield:
+            source = f"{part.bind(yield_point, 'f')}({1 + part._nodes // 32}) or {source}"
+        free = [name for name in ("r", *self._operands[-1:]) if name in part._free]
+        self._free.update(free)
+        name, arguments = self.temp(), ", ".join(free)
+        self.preamble.append(
+            f"{name} = {self.bind(part.function('p, ctx', f'lambda {arguments}: {source}'))}(p, ctx)"
+        )
+        return f"{name}({arguments})"
+
+    def items(self, exprs: Sequence[Bound]) -> str:
+        """The values as the inside of a tuple, list or set display."""
+        if len(exprs) <= LIST_ITEMS_MAX:
+            return "".join([f"{self.value(e)}, " for e in exprs])
+        if all(isinstance(e, Const) for e in exprs):
+            return f"*{self.bind([e.value for e in exprs if isinstance(e, Const)])}, "
+        if all(isinstance(e, Param) and e.index < OUTER_PARAM for e in exprs):
+            return f"*{self.bind(itemgetter(*[e.index for e in exprs if isinstance(e, Param)]))}(p), "
+        return "".join([f"*{self.value(_Tuple(RECORD, group))}, " for group in _groups(exprs)])
+
+    def _tuple(self, expr: _Tuple) -> str:
+        return f"({self.items(expr.items)})"
 
     def _const(self, value: Any) -> str:
         if value is None or value is True or value is False:
@@ -187,6 +247,8 @@ class Codegen:
         checks: list[str] = []
         names: list[str] = []
         template = expr.source
+        if template is None and not expr.strict:
+            return [], f"{self.bind(expr.fn, 'f')}({'ctx, ' if expr.needs else ''}{self.items(expr.args)})"
         uses = [int(m) for m in _PLACEHOLDER.findall(template)] if template is not None else []
         for i, arg in enumerate(expr.args):
             source = self.value(arg)
@@ -214,11 +276,12 @@ class Codegen:
         return self._chain(expr, "True", "False")
 
     def _chain(self, expr: And | Or, stop: str, end: str) -> str:
+        args = _regrouped(expr)
         if not self.nullable(expr):
             word = " and " if stop == "False" else " or "
-            return "(" + word.join(self._later(self.value, expr.args)) + ")"
+            return "(" + word.join(self._later(self.value, args)) + ")"
         names, tests = [], []
-        for value in self._later(self.value, expr.args):
+        for value in self._later(self.value, args):
             name = self.temp()
             names.append(name)
             tests.append(f"({name} := {value}) is {stop}")
@@ -256,6 +319,10 @@ class Codegen:
         key = group_key(expr.type)
         return self.value(expr) if key is None else f"{self.bind(key, 'key')}({self.value(expr)})"
 
+    def _keyed_items(self, expr: InList) -> str:
+        key, items = group_key(expr.arg.type), f"({self.items(expr.items)})"
+        return items if key is None else f"tuple(map({self.bind(key, 'key')}, {items}))"
+
     def _set_of(self, expr: InList) -> tuple[str, str]:
         """Names of the set of non-NULL items and of whether an item is NULL."""
         if all(isinstance(i, Const) for i in expr.items):
@@ -263,9 +330,8 @@ class Codegen:
             key = group_key(expr.arg.type)
             members = frozenset(v if key is None else key(v) for v in values if v is not None)
             return self.bind(members, "s"), repr(any(v is None for v in values))
-        name = f"s{len(self.preamble)}"
-        items = ", ".join(self._keyed(i) for i in expr.items)
-        self.preamble.append(f"{name} = {{{items}}}")
+        name = self.temp()
+        self.preamble.append(f"{name} = set({self._keyed_items(expr)})")
         self.preamble.append(f"{name}_null = None in {name}")
         self.preamble.append(f"{name}.discard(None)")
         return name, f"{name}_null"
@@ -276,8 +342,7 @@ class Codegen:
     def _in_list(self, expr: InList) -> str:
         name = self.temp()
         if not self._row_free(expr):
-            items = ", ".join(self._keyed(i) for i in expr.items)
-            return f"{self.bind(_in_values, 'f')}({self._keyed(expr.arg)}, ({items},))"
+            return f"{self.bind(_in_values, 'f')}({self._keyed(expr.arg)}, {self._keyed_items(expr)})"
         members, has_null = self._set_of(expr)
         return (
             f"(None if ({name} := {self._keyed(expr.arg)}) is None else True if {name} in {members} "
@@ -288,6 +353,8 @@ class Codegen:
         return f"{self.value(expr.members)}.test({self.value(expr.arg)})"
 
     def _case(self, expr: Case) -> str:
+        if len(expr.whens) > LIST_ITEMS_MAX:
+            return self.value(_case_in_groups(expr))
         # one chain without parentheses in each other: Python's parser takes some 200 of those
         self._guards += 1
         source = f"({self.value(expr.otherwise)})"
@@ -311,18 +378,19 @@ class Codegen:
         return f"{self.bind(_tested, 'f')}({value}, lambda {self._operands.pop()}: {body})"
 
     def _operand(self, expr: Operand) -> str:
+        self._free.add(self._operands[-1])
         return self._operands[-1]
 
     def _coalesce(self, expr: Coalesce) -> str:
-        *values, source = self._later(self.value, expr.args)
+        *values, source = self._later(self.value, _regrouped(expr))
         for value in reversed(values):
             name = self.temp()
-            source = f"({name} if ({name} := {value}) is not None else {source})"
-        return source
+            source = f"{name} if ({name} := {value}) is not None else {source}"
+        return f"({source})"
 
     def _extreme(self, expr: Extreme) -> str:
-        items = ", ".join(self.value(a) for a in expr.args)
-        return f"{self.bind(_extreme, 'f')}(({items},), {expr.greatest!r}, {self.bind(expr.less, 'f')})"
+        items = self.items(expr.args)
+        return f"{self.bind(_extreme, 'f')}(({items}), {expr.greatest!r}, {self.bind(expr.less, 'f')})"
 
     def _quantified(self, expr: Quantified) -> str:
         return (
@@ -331,7 +399,7 @@ class Codegen:
         )
 
     def _make_array(self, expr: MakeArray) -> str:
-        items = ", ".join(self.value(i) for i in expr.items)
+        items = self.items(expr.items)
         if expr.type.kind != "record":
             nested = any(i.type.category == "A" for i in expr.items)
             return f"{self.bind(array_of_arrays, 'f')}([{items}])" if nested else f"[{items}]"
@@ -346,44 +414,55 @@ class Codegen:
 
     def truth(self, expr: Bound) -> str:
         """An expression that is truthy exactly when `expr` is TRUE."""
+        if self._is_full(expr):
+            return self._separately(Codegen.truth, expr)
+        self._depth += 1
         match expr:
-            case And():
-                return "(" + " and ".join(self._later(self.truth, expr.args)) + ")"
-            case Or():
-                return "(" + " or ".join(self._later(self.truth, expr.args)) + ")"
+            case And() | Or():
+                word = " and " if isinstance(expr, And) else " or "
+                source = f"({word.join(self._later(self.truth, _regrouped(expr)))})"
             case Not():
-                return self.falsity(expr.arg)
+                source = self.falsity(expr.arg)
             case Call(strict=True) if not self._hoistable(expr):
                 checks, body = self._parts(expr)
-                return "(" + " and ".join([*(f"({c}) is not None" for c in checks), body]) + ")"
+                source = "(" + " and ".join([*(f"({c}) is not None" for c in checks), body]) + ")"
             case InList() if self._row_free(expr):
-                return f"({self._keyed(expr.arg)} in {self._set_of(expr)[0]})"
-        return self.value(expr)
+                source = f"({self._keyed(expr.arg)} in {self._set_of(expr)[0]})"
+            case _:
+                source = self.value(expr)
+        self._depth -= 1
+        return source
 
     def falsity(self, expr: Bound) -> str:
         """An expression that is truthy exactly when `expr` is FALSE."""
+        if self._is_full(expr):
+            return self._separately(Codegen.falsity, expr)
+        self._depth += 1
         match expr:
-            case And():
-                return "(" + " or ".join(self._later(self.falsity, expr.args)) + ")"
-            case Or():
-                return "(" + " and ".join(self._later(self.falsity, expr.args)) + ")"
+            case And() | Or():
+                word = " or " if isinstance(expr, And) else " and "
+                source = f"({word.join(self._later(self.falsity, _regrouped(expr)))})"
             case Not():
-                return self.truth(expr.arg)
+                source = self.truth(expr.arg)
             case Call(strict=True, type=type_) if type_.oid == BOOL.oid and not self._hoistable(expr):
                 checks, body = self._parts(expr)
                 tests = [f"({c}) is not None" for c in checks]
-                return "(" + " and ".join([*tests, f"({body}) is False"]) + ")"
-        return f"({self.value(expr)} is False)"
+                source = "(" + " and ".join([*tests, f"({body}) is False"]) + ")"
+            case _:
+                source = f"({self.value(expr)} is False)"
+        self._depth -= 1
+        return source
 
     def condition(self, conditions: Sequence[Bound]) -> str:
         """All of them TRUE."""
-        return " and ".join(self.truth(c) for c in conditions) or "True"
+        return " and ".join(self.truth(c) for c in _regrouped(And(BOOL, tuple(conditions)))) or "True"
 
     # --- functions
 
     def function(self, arguments: str, body: str) -> Any:
         """Compile `def f(arguments): preamble; return body`."""
         lines = [f"def f({arguments}):", *(f"    {line}" for line in self.preamble), f"    return {body}"]
+        yield_point(len(body) // 8)
         try:
             return define("\n".join(lines), self.namespace, "f")
         except (SyntaxError, MemoryError, RecursionError):
@@ -402,6 +481,42 @@ def cannot_fail(cast: Call) -> bool:
 
 def _of_outer(expr: Bound) -> bool:
     return any(isinstance(node, Param) and node.index >= OUTER_PARAM for node in walk(expr))
+
+
+def _groups(items: Sequence[T]) -> list[tuple[T, ...]]:
+    """Cut a long list into at most LIST_ITEMS_MAX groups, which may be long themselves."""
+    size = LIST_ITEMS_MAX
+    while size * LIST_ITEMS_MAX < len(items):
+        size *= LIST_ITEMS_MAX
+    return [tuple(items[at : at + size]) for at in range(0, len(items), size)]
+
+
+def _regrouped(expr: And | Or | Coalesce) -> Sequence[Bound]:
+    """Return a short list of arguments that mean the same: these operations are associative."""
+    if len(expr.args) <= LIST_ITEMS_MAX:
+        return expr.args
+    return [expr.with_children(group) if len(group) > 1 else group[0] for group in _groups(expr.args)]
+
+
+def _case_in_groups(expr: Case) -> Bound:
+    """Rewrite a long CASE as the COALESCE of short ones. Results are wrapped in tuples, for they may be NULL."""
+    no_arm = Const(RECORD, None)
+    arms = [(condition, _Tuple(RECORD, (result,))) for condition, result in expr.whens]
+    cases = [
+        Case(RECORD, tuple(arms[at : at + LIST_ITEMS_MAX]), no_arm)
+        for at in range(0, len(arms), LIST_ITEMS_MAX)
+    ]
+    chosen = Coalesce(RECORD, (*cases, _Tuple(RECORD, (expr.otherwise,))))
+    return Call(expr.type, "case", (chosen,), itemgetter(0), "{0}[0]", strict=False)
+
+
+class _Tuple(Bound, frozen=True):
+    """A Python tuple of values."""
+
+    items: tuple[Bound, ...]
+
+    def children(self) -> tuple[Bound, ...]:
+        return self.items
 
 
 class _Raw(Bound, frozen=True):
@@ -433,6 +548,7 @@ _VALUES: dict[type, Callable[[Codegen, Any], str]] = {
     MakeArray: Codegen._make_array,
     Subscript: Codegen._subscript,
     _Raw: _raw,
+    _Tuple: Codegen._tuple,
 }
 
 
@@ -506,9 +622,9 @@ def batch_filter(gen: Codegen, conditions: Sequence[Bound]) -> Batch:
 
 def batch_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()) -> Batch:
     """`(rows, p, ctx) -> tuples`, of the rows that pass if there are conditions."""
-    items = ", ".join(gen.value(e) for e in exprs)
+    items = gen.items(exprs)
     tail = f" if {gen.condition(conditions)}" if conditions else ""
-    made: Batch = gen.function("rows, p, ctx", f"[({items}{',' if exprs else ''}) for r in rows{tail}]")
+    made: Batch = gen.function("rows, p, ctx", f"[({items}) for r in rows{tail}]")
     return made
 
 
@@ -520,10 +636,13 @@ def batch_value(gen: Codegen, expr: Bound) -> Batch:
 
 def row_tuple(gen: Codegen, exprs: Sequence[Bound]) -> Callable[[Row, Sequence[Any], Any], Row]:
     """`(r, p, ctx) -> tuple`."""
-    items = ", ".join(gen.value(e) for e in exprs)
-    made: Callable[[Row, Sequence[Any], Any], Row] = gen.function(
-        "r, p, ctx", f"({items}{',' if exprs else ''})"
-    )
+    made: Callable[[Row, Sequence[Any], Any], Row] = gen.function("r, p, ctx", f"({gen.items(exprs)})")
+    return made
+
+
+def row_list(gen: Codegen, rows: Sequence[Sequence[Bound]]) -> Batch:
+    """`(_, p, ctx) -> rows`, of expressions without columns."""
+    made: Batch = gen.function("r, p, ctx", f"[{gen.items([_Tuple(RECORD, tuple(row)) for row in rows])}]")
     return made
 
 

@@ -122,7 +122,7 @@ def compile_digest(
     exprs = [*conditions, *keys, *(arg for _, args in calls for arg in args)]
     wanted = {slot for e in exprs for slot in columns_of(e)}
     gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
-    gen.cell = "r.c{}"
+    gen.cell, gen.may_yield = "r.c{}", False
     if form == "rows":
         lines = _rows_lines(gen, conditions)
     elif keys:

@@ -6,17 +6,18 @@ rows; `stream` gives a query's rows in batches (portals with a row limit).
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from txndb.errors import InternalError
+from txndb.sql.bridge import bridged, is_bridged, steps_taken
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.uses import Use
 from txndb.sql.exec.aftermath import settle
 from txndb.sql.exec.build import Builder
-from txndb.sql.exec.codegen import Row
+from txndb.sql.exec.codegen import FUNCTION_NODES, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.dml import Delete, DmlResult, Insert, Update
 from txndb.sql.exec.family.batches import FamilyChange, FamilyInsert
@@ -57,6 +58,7 @@ class Executable:
         "calls",
         "changes",
         "infos",
+        "is_large",
         "kind",
         "locks",
         "may_be_long",
@@ -66,7 +68,6 @@ class Executable:
         "param_types",
         "plan",
         "read_only",
-        "unfinished",
         "uses",
         "uses_more",
     )
@@ -90,8 +91,7 @@ class Executable:
         """Whether a query may have more rows than one wants to have in memory."""
         builder = Builder(catalog, len(plan.param_types))
         builder.may_write = plan.may_write
-        self.unfinished = builder.unfinished
-        """Long lists of rows that are not compiled yet; they are at their first use at the latest."""
+        steps_before = steps_taken()
         root = plan.root
         change = _row_by_row if plan.calls else _change
         self.operator: Operator | _Change
@@ -100,11 +100,8 @@ class Executable:
         else:
             self.operator = change(builder, root)
         self.changes = [(number, change(builder, one)) for number, one in plan.changes]
-
-    def finish(self) -> Generator[None, None, None]:
-        """Compile what is left, in turns."""
-        while self.unfinished:
-            yield from self.unfinished.pop().compile_steps()
+        self.is_large = steps_taken() - steps_before > FUNCTION_NODES
+        """Whether its expressions may have yield points, which need it to run bridged."""
 
     def parameters(self, values: Sequence[Any]) -> Sequence[Any]:
         """The run-time parameter vector: the given values and room for outer columns."""
@@ -112,6 +109,8 @@ class Executable:
 
     async def run(self, x: ExecContext) -> tuple[int, Rows]:
         """All of it: (rows affected or returned, rows for the client)."""
+        if self.is_large and not is_bridged():
+            return await bridged(self.run(x))
         if self.calls:
             made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
         elif self.changes:
@@ -167,13 +166,18 @@ class Executable:
         if self.changes or self.plan.may_write:
             return self._whole(x)
         batches = self.operator.batches(x)
-        return self._entering(x, batches) if self.calls else batches
+        return self._entering(x, batches) if self.calls or self.is_large else batches
 
     async def _entering(self, x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
         async def more() -> Rows | None:
             return await anext(batches, None)
 
-        while (batch := await x.env.routines.entered(x, more, self.plan.relations)) is not None:
+        while True:
+            batch = await (
+                x.env.routines.entered(x, more, self.plan.relations) if self.calls else bridged(more())
+            )
+            if batch is None:
+                return
             yield batch
 
     async def _whole(self, x: ExecContext) -> AsyncIterator[list[Row]]:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -29,6 +30,7 @@ from txndb.encoding.generated import define
 from txndb.encoding.rows import reader, row_codec, written
 from txndb.errors import InternalError, TxndbError
 from txndb.sql import types
+from txndb.sql.bridge import uninterruptible
 from txndb.sql.exec.codegen import Codegen, cannot_fail, row_tuple
 from txndb.sql.exec.digests import Groups, Rows, compile_digest
 from txndb.sql.exec.table import IndexCodec, TableCodec
@@ -42,6 +44,11 @@ A = TypeVar("A")
 T = TypeVar("T")
 SHAPES_KEPT: Final = 512
 PROGRAMS_KEPT: Final = 512
+PROGRAM_NODES_MAX: Final = 1000
+"""A leaseholder compiles a program, and runs it on a page, in one step. Larger filters stay at the gateway."""
+IN_ITEMS_PER_NODE: Final = 10
+PROGRAM_DEPTH_MAX: Final = 40
+"""Nodes of earlier releases cannot compile much deeper expressions."""
 
 _PLAIN_KINDS: Final = ("int", "bool", "str", "bytes", "uuid", "decimal", "float")
 _encode = msgspec.msgpack.Encoder(decimal_format="string").encode
@@ -61,6 +68,9 @@ def make_program(
     answer: Rows | Groups | None = None,
 ) -> Callable[[Sequence[Any], Any], bytes] | None:
     """`(p, ctx) -> program` for the filters over the index's entries, or None if they cannot be expressed."""
+    grouped = (*answer.keys, *answer.aggregates) if isinstance(answer, Groups) else ()
+    if not _is_small([*filters, *grouped]):
+        return None
     values: list[Bound] = []
     answered = []
     try:
@@ -91,6 +101,23 @@ def make_program(
         return found
 
     return program
+
+
+def _is_small(exprs: list[Bound]) -> bool:
+    nodes = 0
+    for _ in range(PROGRAM_DEPTH_MAX):
+        nodes += len(exprs)
+        below: list[Bound] = []
+        for expr in exprs:
+            if isinstance(expr, InList) and all(isinstance(item, Const | Param) for item in expr.items):
+                nodes += len(expr.items) // IN_ITEMS_PER_NODE
+                below.append(expr.arg)
+            else:
+                below += expr.children()
+        if not below or nodes > PROGRAM_NODES_MAX:
+            return nodes <= PROGRAM_NODES_MAX
+        exprs = below
+    return False
 
 
 def _plain(value: Any) -> Any:
@@ -210,7 +237,7 @@ class ProgramCompiler:
             shape, kinds, values = _decode(program)
             make = self._shapes.get(shape)
             if make is None:
-                make = _contained(_compile_shape)(shape)
+                make = uninterruptible(partial(_contained(_compile_shape), shape))
                 if len(self._shapes) >= SHAPES_KEPT:
                     self._shapes.clear()
                 self._shapes[shape] = make
@@ -252,6 +279,7 @@ def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | Digest
         return compile_digest(kinds, missing, conditions, answer[0], _read)
     _, decode = row_codec(kinds, missing)
     gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
+    gen.may_yield = False
     source = gen.condition(conditions)
     lines = ["def make(p):", *(f"    {line}" for line in gen.preamble)]
     lines += [

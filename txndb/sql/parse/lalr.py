@@ -21,14 +21,15 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
 from txndb.errors import InternalError
-from txndb.limits import STATEMENT_TURN_TOKENS
+from txndb.limits import STATEMENT_TURN_STEPS
+from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
 from txndb.sql.parse.tables import GRAMMAR, TABLES, Tables, decode, digest
-from txndb.sql.parse.tokens import Token, result_of, syntax_error
+from txndb.sql.parse.tokens import Token, syntax_error
 
 _STRINGS: Final = frozenset(("STRING",))
 _PAREN: Final = frozenset(("LPAR",))
@@ -110,18 +111,14 @@ class Parser:
 
     def parse(self, sql: str, tokens: list[Token], reading: Reading) -> Any:
         """The value of the start rule for one statement's tokens (the last is EOF or SEMICOLON)."""
-        return result_of(self.parse_steps(sql, tokens, reading))
-
-    def parse_steps(self, sql: str, tokens: list[Token], reading: Reading) -> Generator[None, None, Any]:
-        """`parse` in turns of STATEMENT_TURN_TOKENS."""
         tables, rules = self._tables, self._rules
         action_rows, goto_rows = tables.actions, tables.gotos
         states, starts = [tables.start], [0]
         values: list[Any] = [None]
         tokens = joined(tokens)
         for at, token in enumerate(tokens):
-            if at and not at % STATEMENT_TURN_TOKENS:
-                yield
+            if at and not at % STATEMENT_TURN_STEPS:
+                yield_point(STATEMENT_TURN_STEPS)
             kind = token[0]
             if kind == "SEMICOLON":
                 kind = "EOF"

@@ -27,9 +27,10 @@ from typing import Final, NamedTuple
 
 from txndb import limits
 from txndb.lexical import IN_WORD, WORD
+from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import number
-from txndb.sql.parse.tokens import CONTINUATION_RE
+from txndb.sql.parse.tokens import CONTINUATION_RE, check_length
 
 
 class Lifted(NamedTuple):
@@ -140,7 +141,11 @@ class _Scan:
 
     def run(self) -> bool:
         """Whether the whole text was understood."""
-        for found in _TOKEN.finditer(self.sql):
+        for count, found in enumerate(_TOKEN.finditer(self.sql), 1):
+            if not count % limits.STATEMENT_TURN_STEPS:
+                if len(self.lifted) > limits.PARAMETERS_MAX or count > limits.STATEMENT_TOKENS_MAX:
+                    return False
+                yield_point(limits.STATEMENT_TURN_STEPS)
             group = found.lastindex
             if group == 7:
                 continue
@@ -268,6 +273,7 @@ _MAKES_TABLE: Final = re.compile(r"\s*SELECT\b.*?\bINTO\b", re.IGNORECASE | re.D
 
 def normalize(sql: str) -> Normalized:
     """`sql` with its constants lifted; unchanged if there are none or the text is not one plain statement."""
+    check_length(sql)
     scan = _Scan(sql)
     if not scan.run() or not scan.lifted or _MAKES_TABLE.match(sql):
         return Normalized(sql, 1, ())

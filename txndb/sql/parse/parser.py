@@ -11,7 +11,6 @@ Invariants
 from __future__ import annotations
 
 import re
-from collections.abc import Generator
 from functools import cache
 from typing import Final
 
@@ -19,12 +18,13 @@ import msgspec
 
 from txndb import limits
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast, lalr
 from txndb.sql.parse.actions.index import ACTIONS
 from txndb.sql.parse.actions.reading import Reading
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
-from txndb.sql.parse.tokens import Token, result_of, syntax_error, token_steps
+from txndb.sql.parse.tokens import Token, check_length, syntax_error, tokenize
 
 _UNSUPPORTED_FIRST: Final = words("""checkpoint cluster import load security""")
 _SUPPORTED_OBJECTS: Final = {
@@ -59,14 +59,8 @@ def _parser() -> lalr.Parser:
 
 def parse(sql: str) -> list[ast.Statement]:
     """The statements of `sql`, in order, empty ones left out. Each has its span in `pos` and `end`."""
-    return result_of(parse_steps(sql))
-
-
-def parse_steps(sql: str) -> Generator[None, None, list[ast.Statement]]:
-    """`parse` in turns, between which a long text lets others run."""
-    if len(sql) > limits.STATEMENT_BYTES_MAX:
-        raise sql_error("54000", f"statement is longer than {limits.STATEMENT_BYTES_MAX} bytes")
-    tokens = yield from token_steps(sql)
+    check_length(sql)
+    tokens = tokenize(sql)
     if _ATOMIC.search(sql):
         tokens = _with_atomic_bodies(sql, tokens)
     statements: list[ast.Statement] = []
@@ -74,7 +68,9 @@ def parse_steps(sql: str) -> Generator[None, None, list[ast.Statement]]:
     for at, token in enumerate(tokens):
         if token.kind in ("SEMICOLON", "EOF"):
             if at > first:
-                statements.append((yield from _statement(sql, tokens[first : at + 1])))
+                statements.append(_statement(sql, tokens[first : at + 1]))
+                if len(tokens) > limits.STATEMENT_TURN_STEPS:
+                    yield_point(at - first)
             first = at + 1
     return statements
 
@@ -105,19 +101,21 @@ def parse_one(sql: str) -> ast.Statement:
     return statements[0]
 
 
-def _statement(sql: str, tokens: list[Token]) -> Generator[None, None, ast.Statement]:
+def _statement(sql: str, tokens: list[Token]) -> ast.Statement:
     _refuse(tokens)
     if tokens[0].kind == "CREATE":
         tokens = _with_aggregate_arguments(tokens)
+    reading = Reading(sql)
     try:
-        tree = yield from _parser().parse_steps(sql, tokens, Reading(sql))
+        tree = _parser().parse(sql, tokens, reading)
     except SqlError as error:
         _refuse_clause(tokens, error)
         raise
     assert isinstance(tree, ast.Statement), "the start rule is a statement"
+    for chain in reading.set_operations:
+        msgspec.structs.force_setattr(chain, "operands", tuple(chain.operands))
     tree = _made_table(tree)
     if len(tokens) > limits.STATEMENT_DEPTH_MAX:
-        yield
         check_depth(tree)
     # the parentheses around a query are the statement's too
     msgspec.structs.force_setattr(tree, "pos", tokens[0].start + 1)
@@ -149,8 +147,12 @@ def _made_table(tree: ast.Statement) -> ast.Statement:
 def check_depth(tree: ast.Node) -> None:
     """Refuse a tree deeper than the bound with 54001, without recursion."""
     stack: list[tuple[object, int]] = [(tree, 1)]
+    seen = 0
     while stack:
         node, depth = stack.pop()
+        seen += 1
+        if not seen % (4 * limits.STATEMENT_TURN_STEPS):
+            yield_point(limits.STATEMENT_TURN_STEPS)
         if isinstance(node, tuple):
             stack.extend((item, depth) for item in node)
         elif isinstance(node, ast.Node) and type(node) is not ast.Literal:
@@ -238,4 +240,4 @@ def _refuse_clause(tokens: list[Token], error: SqlError) -> None:
         raise FeatureNotSupportedError(f"{what} is not supported yet", position=at.start + 1) from None
 
 
-__all__ = ["check_depth", "parse", "parse_one", "parse_steps", "syntax_error"]
+__all__ = ["check_depth", "parse", "parse_one", "syntax_error"]

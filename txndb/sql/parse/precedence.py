@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from txndb import limits
 from txndb.errors import SqlError, sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast
 
 OR, AND, NOT, IS, COMPARISON, LIKE, OPERATOR, ADD, MULTIPLY, POWER, AT, COLLATE, SIGN, CAST = range(1, 15)
@@ -162,6 +163,8 @@ class _Climb:
                 break
             self.at += 1
             arguments.append(self.expression(op.level + 1))
+            if not len(arguments) % limits.STATEMENT_TURN_STEPS:
+                yield_point(limits.STATEMENT_TURN_STEPS)
         return ast.BoolOp("OR" if op.level == OR else "AND", tuple(arguments), pos=op.pos)
 
     def _like(self, left: ast.Expr, op: Infix, right: ast.Expr) -> ast.Expr:

@@ -506,8 +506,18 @@ class SetOperation(Node, frozen=True, eq=False):
 
     op: Lit["UNION", "INTERSECT", "EXCEPT"]
     all: bool
-    left: QueryBody
-    right: QueryBody
+    operands: tuple[QueryBody, ...]
+    """Two or more, combined from left to right: a chain of one operator is one node."""
+
+    @property
+    def left(self) -> QueryBody:
+        """Everything before the last operator."""
+        before = self.operands[:-1]
+        return before[0] if len(before) == 1 else msgspec.structs.replace(self, operands=before)
+
+    @property
+    def right(self) -> QueryBody:
+        return self.operands[-1]
 
 
 class Query(Statement, frozen=True, eq=False):

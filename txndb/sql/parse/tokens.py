@@ -17,15 +17,15 @@ EOF; `scan` adds SPACE COMMENT INCOMPLETE INVALID.
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Iterator, Mapping
-from typing import Final, NamedTuple, TypeVar
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
 
 from txndb import limits
 from txndb.errors import SqlError, sql_error
 from txndb.lexical import DOLLAR_QUOTE, WORD
+from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import KEYWORDS
 
-T = TypeVar("T")
 IDENTIFIER_BYTES_MAX: Final = 63
 
 
@@ -125,11 +125,6 @@ def near_error(what: str, sql: str, start: int, end: int, state: str = "42601") 
     return sql_error(state, f'{what} at or near "{sql[start:end]}"', position=start + 1)
 
 
-def tokenize(sql: str) -> list[Token]:
-    """All tokens of `sql` without white space and comments, then EOF. Raises 42601 (and others) like PostgreSQL."""
-    return result_of(token_steps(sql))
-
-
 def with_strings(sql: str, texts: Mapping[int, str]) -> str:
     """`sql` with these texts in place of the strings at these positions, which count from 1."""
     for token in reversed(tokenize(sql)) if texts else ():
@@ -143,21 +138,42 @@ def end_before(tokens: list[Token], offset: int) -> int:
     return max(token.end for token in tokens if token.start < offset)
 
 
-def result_of(steps: Generator[None, None, T]) -> T:
-    """What work in turns gives, all turns at once."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            result: T = end.value
-            return result
+_PLAIN_TOKENS: Final = re.compile(
+    r"""(?:\s*+(?>[\d.]+[eE][+-]\d+|[\w.]++(?![$'&])|\$\d+|[(),;\[\]]|(?:[+*<>=~!@#%^|?:]|-(?!-)|/(?!\*))+"""
+    r"""|(?:'[^']*+')++(?!\s*['-])|(?:"[^"]*+")++)){1000}"""
+)
+"""A thousand tokens of the common kinds, or more: it takes some adjacent tokens for one, and never one for two."""
 
 
-def token_steps(sql: str) -> Generator[None, None, list[Token]]:
-    """`tokenize` in turns of STATEMENT_TURN_TOKENS; 54000 for a text of too many tokens."""
+def _too_many_tokens() -> SqlError:
+    return sql_error(
+        "54000",
+        f"a statement has more than {limits.STATEMENT_TOKENS_MAX} words, constants and marks",
+        hint="Use COPY, or several statements.",
+    )
+
+
+def check_length(sql: str) -> None:
+    """Raise 54000 for a text that is plainly over a limit, in a fraction of the time that scanning it would take."""
+    if len(sql) > limits.STATEMENT_BYTES_MAX:
+        raise sql_error("54000", f"statement is longer than {limits.STATEMENT_BYTES_MAX} bytes")
+    if len(sql) < limits.STATEMENT_TOKENS_MAX:
+        return
+    at = 0
+    for _ in range(0, limits.STATEMENT_TOKENS_MAX, 1000):
+        found = _PLAIN_TOKENS.match(sql, at)
+        if found is None:
+            return
+        at = found.end()
+        yield_point(100)
+    raise _too_many_tokens()
+
+
+def tokenize(sql: str) -> list[Token]:
+    """All tokens of `sql` without white space and comments, then EOF. Raises 42601 (and others) like PostgreSQL."""
     tokens: list[Token] = []
     add = tokens.append
-    turn = limits.STATEMENT_TURN_TOKENS
+    turn = limits.STATEMENT_TURN_STEPS
     match = _MASTER.match
     words = _WORDS
     at = 0
@@ -167,14 +183,10 @@ def token_steps(sql: str) -> Generator[None, None, list[Token]]:
         )
     while True:
         if len(tokens) >= turn:
-            turn += limits.STATEMENT_TURN_TOKENS
+            turn += limits.STATEMENT_TURN_STEPS
             if turn > limits.STATEMENT_TOKENS_MAX:
-                raise sql_error(
-                    "54000",
-                    f"a statement has more than {limits.STATEMENT_TOKENS_MAX} words, constants and marks",
-                    hint="Use COPY, or several statements.",
-                )
-            yield
+                raise _too_many_tokens()
+            yield_point(limits.STATEMENT_TURN_STEPS)
         found = match(sql, at)
         assert found is not None, "the last alternatives match anything"
         group = found.lastindex

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import WithPart
 from txndb.sql.plan import functions as fns
@@ -121,6 +122,7 @@ class ExprBinder:
 
     def bind(self, node: ast.Expr) -> Bound:
         """Bind one expression; a literal of unknown type stays unknown."""
+        yield_point()
         try:
             return _HANDLERS[type(node)](self, node)
         except KeyError:
@@ -821,7 +823,7 @@ def target_places(body: ast.QueryBody, width: int) -> list[int]:
     """Where a query's output columns are written; its beginning where that cannot be told."""
     at = body
     while isinstance(at, ast.SetOperation | ast.Query):
-        at = at.left if isinstance(at, ast.SetOperation) else at.body
+        at = at.operands[0] if isinstance(at, ast.SetOperation) else at.body
     exprs: Sequence[ast.Expr] = ()
     if isinstance(at, ast.Select):
         exprs = [target.expr for target in at.targets]

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
@@ -25,11 +26,11 @@ from txndb.sql.plan.expr import (
     Frame,
     MakeArray,
     Param,
+    Places,
     WindowCall,
     columns_of,
     is_volatile,
     needs_grouping,
-    place_of,
     transform,
     walk,
 )
@@ -47,11 +48,11 @@ from txndb.sql.plan.logical import (
     Logical,
     Project,
     Scan,
-    SetOp,
     Sort,
     SortItem,
     ValuesRows,
     Window,
+    set_operation,
 )
 from txndb.sql.plan.policies import lockable
 from txndb.sql.plan.scope import Scope, Statement
@@ -202,26 +203,35 @@ class QueryBinder:
         return Project(cols, plan, tuple(rows[0]))
 
     def _set_operation(self, body: ast.SetOperation, scope: Scope) -> tuple[Logical, list[str]]:
-        left, names = self.bind_operand(body.left, scope)
-        right, _ = self.bind_operand(body.right, scope)
-        if len(left.columns) != len(right.columns):
-            raise sql_error(
-                "42601",
-                f"each {body.op} query must have the same number of columns",
-                position=target_places(body.right, 1)[0],
-            )
-        places = target_places(body.right, len(right.columns))
-        types = [
-            common_type([a.type, b.type], body.op, position=place)
-            for a, b, place in zip(left.columns, right.columns, places, strict=True)
-        ]
-        left, right = self.settle_unknown(left, types), self.settle_unknown(right, types)
-        left, right = self.retype(left, types), self.retype(right, types)
-        cols = tuple(self.st.new_col(t, n) for t, n in zip(types, names, strict=True))
-        if not body.all:
-            for type_, place in zip(types, target_places(body.left, len(types)), strict=True):
-                fns.must_compare(type_, place)
-        return SetOp(cols, body.op, body.all, left, right), names
+        first, names = self.bind_operand(body.operands[0], scope)
+        inputs, types = [first], [c.type for c in first.columns]
+
+        def combined() -> Logical:
+            columns = tuple(self.st.new_col(t, n) for t, n in zip(types, names, strict=True))
+            return set_operation(columns, body.op, body.all, inputs)
+
+        for operand in body.operands[1:]:
+            right, _ = self.bind_operand(operand, scope)
+            if len(types) != len(right.columns):
+                raise sql_error(
+                    "42601",
+                    f"each {body.op} query must have the same number of columns",
+                    position=target_places(operand, 1)[0],
+                )
+            places = target_places(operand, len(types))
+            common = [
+                common_type([type_, column.type], body.op, position=place)
+                for type_, column, place in zip(types, right.columns, places, strict=True)
+            ]
+            if (
+                common != types
+            ):  # As in PostgreSQL, the operands so far are combined in the types that they had.
+                inputs, types = [self.retype(self.settle_unknown(combined(), common), common)], common
+            inputs.append(self.retype(self.settle_unknown(right, types), types))
+            if not body.all:
+                for type_, place in zip(types, target_places(body, len(types)), strict=True):
+                    fns.must_compare(type_, place)
+        return combined(), names
 
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
         """One side of a set operation; its untyped constants stay so."""
@@ -432,8 +442,10 @@ class SelectBinder:
         if any(map(contains_set, keys)):
             plan, keys, exprs = self._sets_first(plan, keys, exprs)
         # One key may be written in several ways: by number, by name, with its table.
-        first = {node: keys.index(key) for node, key in zip(nodes, keys, strict=True)}
-        places = None if sets is None else [[first[node] for node in held] for held in sets]
+        places = None
+        if sets is not None:
+            first = {node: keys.index(key) for node, key in zip(nodes, keys, strict=True)}
+            places = [[first[node] for node in held] for held in sets]
         return group(self.st, self.exprs, plan, keys, exprs, places)
 
     def _must_name_first_output(self, node: ast.Expr, key: Bound, targets: list[_Target]) -> None:
@@ -542,6 +554,9 @@ class SelectBinder:
         self, node: ast.Expr, names: list[str], targets: list[_Target], clause: str
     ) -> Bound | None:
         """What an ORDER BY item or GROUP BY position or name means, if it is an output column."""
+        if not isinstance(node, ast.Literal | ast.ColumnRef):
+            return None
+        yield_point(len(targets) // 4)
         probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
         if clause == "ORDER BY" and isinstance(node, ast.ColumnRef) and len(node.parts) == 1:
             same = {id_ for id_, n in enumerate(names) if n == node.parts[0]}
@@ -557,7 +572,7 @@ class SelectBinder:
             return self.exprs.bind(node)
         key = self._output_expr(node, [t.name for t in targets], targets, "GROUP BY")
         if key is None:  # subqueries that are written alike would be bound as two
-            key = next((t.expr for t in targets if t.is_written(node) and self.exprs.applies), None)
+            key = next((t.expr for t in targets if self.exprs.applies and t.is_written(node)), None)
         if key is None:
             binder = self.queries.exprs(self.scope, "GROUP BY")
             binder.sets_allowed = True
@@ -583,10 +598,11 @@ class SelectBinder:
         exprs = list(outputs)
         cols = self._columns(names, exprs)
         keys: list[SortItem] = []
+        places = Places(exprs if items else ())
         for expr, item in zip(sort_exprs, items, strict=True):
             if isinstance(expr, Const):
                 continue
-            at = place_of(expr, exprs)
+            at = places.get(expr)
             if at is None:
                 if self.select.distinct and not self.select.distinct_on:
                     raise sql_error(
@@ -596,6 +612,7 @@ class SelectBinder:
                     )
                 at = len(exprs)
                 exprs.append(expr)
+                places.append(expr)
                 cols.append(expr if isinstance(expr, Col) else self.st.new_col(expr.type, "sort"))
             keys.append(SortItem(cols[at], item.descending, item.nulls_first))
         for column in [column for _, columns in self.claims for column in columns]:
@@ -648,10 +665,12 @@ class SelectBinder:
         keys: list[SortItem],
     ) -> tuple[Bound, ...]:
         on: list[Bound] = []
+        places = Places(exprs if distinct_by else ())
         for expr in distinct_by:
-            at = place_of(expr, exprs)
+            at = places.get(expr)
             if at is None:
                 at = len(exprs)
+                places.append(expr)
                 exprs.append(expr)
                 cols.append(expr if isinstance(expr, Col) else self.st.new_col(expr.type, "on"))
             if cols[at] not in on:

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from txndb.errors import InternalError
+from txndb.sql.bridge import yield_point
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.access import (
     LOOKUP_COST,
@@ -74,6 +75,7 @@ def slots(columns: Sequence[Col]) -> dict[int, int]:
 
 def choose(node: lo.Logical, want: Want = NOTHING) -> Physical:
     """The physical plan of a logical one."""
+    yield_point(5)
     match node:
         case lo.Scan():
             return (choose_path if node.members is None else append_members)(

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Bound, Call, Const, MakeArray, Param, Untyped
@@ -59,6 +60,7 @@ def type_display(type_: SqlType) -> str:
 
 def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, position: int = 0) -> Bound:
     """The expression as `target`; 42846 (42804 in assignments) if there is no cast in that context."""
+    yield_point()
     source = expr.type
     if source == target:
         return expr

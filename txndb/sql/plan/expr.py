@@ -12,11 +12,12 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import msgspec
 
+from txndb.sql.bridge import yield_point
 from txndb.sql.types.core import SqlType
 
 OUTER_PARAM: Final = 1 << 17
@@ -346,10 +347,10 @@ class Aggregate(Bound, frozen=True):
     def __eq__(self, other: object) -> bool:
         return (
             isinstance(other, Aggregate)
-            and not is_volatile(self)
             and (self.name, self.distinct, self.filter) == (other.name, other.distinct, other.filter)
             and self.args == other.args
             and self.order_by == other.order_by
+            and not is_volatile(self)
         )
 
     def __hash__(self) -> int:
@@ -448,6 +449,7 @@ def walk(expr: Bound) -> Iterator[Bound]:
     """The expression and everything below it."""
     stack = [expr]
     while stack:
+        yield_point()
         node = stack.pop()
         yield node
         stack.extend(node.children())
@@ -455,6 +457,7 @@ def walk(expr: Bound) -> Iterator[Bound]:
 
 def transform(expr: Bound, fn: Callable[[Bound], Bound | None]) -> Bound:
     """Rebuild top-down: where `fn` gives a replacement it is taken as is, elsewhere the children are rebuilt."""
+    yield_point()
     replaced = fn(expr)
     if replaced is not None:
         return replaced
@@ -482,12 +485,48 @@ def needs_grouping(expr: Bound) -> bool:
     return any(isinstance(node, Aggregate | Grouping) for node in walk(expr))
 
 
-def place_of(expr: Bound, exprs: Sequence[Bound]) -> int | None:
-    """Where the expression is among others: it itself, or else one that is written alike."""
-    for i, other in enumerate(exprs):
-        if other is expr:
-            return i
-    return exprs.index(expr) if expr in exprs else None
+class Places:
+    """An index of a list of expressions, which finds the position of one without comparing it with all."""
+
+    def __init__(self, exprs: Iterable[Bound] = ()) -> None:
+        self._count = 0
+        self._by_identity: dict[int, int] = {}
+        self._by_outline: dict[tuple[object, ...], list[tuple[Bound, int]]] = {}
+        for expr in exprs:
+            self.append(expr)
+
+    @staticmethod
+    def _outline(expr: Bound) -> tuple[object, ...]:
+        """Return a hashable value that equal expressions share. Not all expressions are hashable themselves."""
+        return tuple(
+            hash(node) if isinstance(node, Col | Const | Param) else type(node) for node in walk(expr)
+        )
+
+    def append(self, expr: Bound) -> None:
+        self._by_identity.setdefault(id(expr), self._count)
+        self._by_outline.setdefault(self._outline(expr), []).append((expr, self._count))
+        self._count += 1
+
+    def get(self, expr: Bound) -> int | None:
+        """Return the position of the expression itself, or else of the first that is equal to it."""
+        at = self._by_identity.get(id(expr))
+        if at is not None:
+            return at
+        return next(
+            (at for other, at in self._by_outline.get(self._outline(expr), ()) if other == expr), None
+        )
+
+    def __getitem__(self, expr: Bound) -> int:
+        at = self.get(expr)
+        assert at is not None
+        return at
+
+    def add(self, expr: Bound) -> bool:
+        """Append the expression unless it is there, or an equal one that is not volatile. Return whether it was new."""
+        is_new = id(expr) not in self._by_identity and (self.get(expr) is None or is_volatile(expr))
+        if is_new:
+            self.append(expr)
+        return is_new
 
 
 def conjuncts(expr: Bound | None) -> list[Bound]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TypeVar
 
 from txndb.errors import sql_error
@@ -14,9 +15,9 @@ from txndb.sql.plan.expr import (
     Const,
     Grouping,
     Param,
+    Places,
     columns_of,
     is_volatile,
-    place_of,
     transform,
     walk,
 )
@@ -46,9 +47,7 @@ def group(
     _refuse_missing_direct(binder, keys, sets or [])
     plan = _lower_applies(binder, plan, keys, exprs)
     if sets is None:
-        varied = [
-            k for i, k in enumerate(keys) if not _repeats(k, keys[:i]) and not isinstance(k, Const | Param)
-        ]
+        varied = _distinct(k for k in keys if not isinstance(k, Const | Param))
         keys = varied or keys[:1]  # also by a constant: no rows make no group then
         keys += _dependent_columns(plan, keys, exprs, binder)
     plan, groups = _computed_once(st, plan, keys)
@@ -63,14 +62,16 @@ def group(
     key_cols, rest = made.columns[: len(groups)], made.columns[len(groups) :]
     aggregate_cols, grouping_cols = rest[: len(aggregates)], rest[len(aggregates) :]
 
+    key_places, aggregate_places = Places(keys), Places(aggregates)
+
     def replace(node: Bound) -> Bound | None:
         if isinstance(node, Aggregate):
-            return aggregate_cols[aggregates.index(node)]
+            return aggregate_cols[aggregate_places[node]]
         if isinstance(node, Grouping):
             return grouping_cols[groupings.index(node)] if grouping_cols else Const(node.type, 0)
         if isinstance(node, Const | Param) and not (sets and any(node is key for key in keys)):
             return node
-        at = place_of(node, keys)
+        at = key_places.get(node)
         return key_cols[at] if at is not None else None
 
     made_of = {id(expr): transform(expr, replace) for expr in exprs}  # an output that is sorted by stays one
@@ -101,12 +102,13 @@ def _refuse_missing_direct(binder: ExprBinder, keys: list[Bound], sets: list[lis
 
 def _found(exprs: list[Bound], kind: type[N]) -> list[N]:
     """The nodes of one kind, each once."""
-    found: list[N] = []
-    for expr in exprs:
-        for node in walk(expr):
-            if isinstance(node, kind) and node not in found:
-                found.append(node)
-    return found
+    return _distinct(node for expr in exprs for node in walk(expr) if isinstance(node, kind))
+
+
+def _distinct(exprs: Iterable[N]) -> list[N]:
+    """Two output columns of the same volatile expression are two; one that is named twice is not."""
+    places = Places()
+    return [expr for expr in exprs if places.add(expr)]
 
 
 def _by_keys(st: Statement, plan: Logical, groups: list[Bound], aggregates: list[Aggregate]) -> Logical:
@@ -120,11 +122,6 @@ def _check_groupings(groupings: list[Grouping], keys: list[Bound], binder: ExprB
         message = "arguments to GROUPING must be grouping expressions of the associated query level"
         place = min((binder.positions.get(column, 0) for column in columns_of(arg)), default=0)
         raise sql_error("42803", message, position=place)
-
-
-def _repeats(key: Bound, earlier: list[Bound]) -> bool:
-    """Two output columns of the same volatile expression are two keys; one that is named twice is not."""
-    return any(other is key or (other == key and not is_volatile(key)) for other in earlier)
 
 
 def _computed_once(st: Statement, plan: Logical, keys: list[Bound]) -> tuple[Logical, list[Bound]]:

@@ -13,7 +13,7 @@ from typing import Final
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Bound, Col, Const, Grouping
-from txndb.sql.plan.logical import Aggregation, Logical, Project, SetOp, Shared, is_volatile_plan
+from txndb.sql.plan.logical import Aggregation, Logical, Project, Shared, is_volatile_plan, set_operation
 from txndb.sql.plan.scope import Statement
 from txndb.sql.types.core import INT4
 
@@ -76,7 +76,7 @@ def group_by_sets(
         unnamed = ast.CommonTable("", (), ast.Query(body=ast.Values(rows=())))
         plan = Shared(plan.columns, plan, len(st.shared))
         st.shared.append((unnamed, plan.input, []))
-    result: Logical | None = None
+    inputs: list[Logical] = []
     for held in sets:
         own = {place: _column(st, keys[place]) for place in held}
         made = [st.new_col(aggregate.type, aggregate.name) for aggregate in aggregates]
@@ -85,14 +85,8 @@ def group_by_sets(
         exprs += made
         exprs += [Const(INT4, _bits(grouping, keys, held)) for grouping in groupings]
         columns = tuple(st.new_col(expr.type, getattr(expr, "name", "")) for expr in exprs)
-        rows = Project(columns, grouped, tuple(exprs))
-        if result is None:
-            result = rows
-        else:
-            columns = tuple(st.new_col(c.type, c.name) for c in columns)
-            result = SetOp(columns, "UNION", True, result, rows)
-    assert result is not None
-    return result
+        inputs.append(Project(columns, grouped, tuple(exprs)))
+    return set_operation(tuple(st.new_col(c.type, c.name) for c in columns), "UNION", True, inputs)
 
 
 def _column(st: Statement, key: Bound) -> Col:

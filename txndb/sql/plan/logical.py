@@ -5,16 +5,19 @@ Every operator states its output columns in order. A column keeps its id from wh
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Literal
 
 import msgspec
 
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.bounds import Division
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.plan.expr import Aggregate, Bound, Col, WindowCall, is_volatile
 
 JoinKind = Literal["INNER", "LEFT", "RIGHT", "FULL"]
+SetOperator = Literal["UNION", "INTERSECT", "EXCEPT"]
 
 
 class Logical(msgspec.Struct, frozen=True, eq=False):
@@ -220,7 +223,7 @@ class Distinct(Logical, frozen=True, eq=False):
 class SetOp(Logical, frozen=True, eq=False):
     """UNION, INTERSECT, EXCEPT of two inputs with equally typed columns; the columns are its own."""
 
-    op: Literal["UNION", "INTERSECT", "EXCEPT"]
+    op: SetOperator
     all: bool
     left: Logical
     right: Logical
@@ -319,6 +322,19 @@ class WorkingRows(Logical, frozen=True, eq=False):
     number: int
 
 
+def set_operation(
+    columns: tuple[Col, ...], op: SetOperator, every: bool, inputs: Sequence[Logical]
+) -> Logical:
+    """Combine inputs of equal types from left to right, as a tree whose depth is logarithmic in their number."""
+    if len(inputs) == 1:
+        return inputs[0]
+    if op == "EXCEPT":
+        return SetOp(columns, op, every, inputs[0], set_operation(columns, "UNION", True, inputs[1:]))
+    half = (len(inputs) + 1) // 2
+    left, right = (set_operation(columns, op, every, part) for part in (inputs[:half], inputs[half:]))
+    return SetOp(columns, op, every, left, right)
+
+
 def is_volatile_plan(plan: Logical) -> bool:
     """Whether running it twice may give other rows, from the same tables."""
     if isinstance(plan, Shared):
@@ -339,6 +355,7 @@ def _holds_volatile(part: object) -> bool:
 
 def transform_up(plan: Logical, fn: Any) -> Logical:
     """Rebuild bottom-up; `fn(operator)` returns its replacement (or itself)."""
+    yield_point()
     inputs = plan.inputs()
     if inputs:
         rebuilt = tuple(transform_up(child, fn) for child in inputs)

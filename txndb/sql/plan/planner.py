@@ -9,6 +9,7 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.limits import TARGETS_MAX
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
@@ -44,6 +45,7 @@ from txndb.sql.plan.scope import Common, Scope, Statement
 from txndb.sql.types.core import TEXT
 
 Trace = Callable[[str, Logical], None]
+_LEAVES = (int, str, ast.Literal, ast.Param, ast.ColumnRef)
 
 
 def rewrite(plan: Logical, trace: Trace | None = None) -> Logical:
@@ -143,6 +145,8 @@ def _check_unnamed(st: Statement) -> None:
 
 def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
     """AS OF SYSTEM TIME moves a whole statement into the past; on a part of one it must not be overlooked."""
+    if isinstance(node, _LEAVES):
+        return
     if isinstance(node, ast.Select) and node.as_of is not None and node is not top:
         raise FeatureNotSupportedError(
             "AS OF SYSTEM TIME is supported on a whole query only", position=node.as_of.pos
@@ -152,6 +156,7 @@ def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
             _refuse_nested_as_of(getattr(node, field), top)
     elif isinstance(node, tuple):
         for item in node:
+            yield_point()
             _refuse_nested_as_of(item, top)
 
 

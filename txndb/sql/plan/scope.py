@@ -98,7 +98,7 @@ class Statement:
         self.variables: Any = None
         """In a function: what names mean beside columns (`variables.Variables`)."""
         self.calls = False
-        """Whether an expression waits in its midst: for a user's function, or a subquery (`exec.bridge`)."""
+        """Whether an expression waits in its midst: for a user's function, or a subquery (`sql.bridge`)."""
         self.may_fail: set[int] = set()
         """Columns of subqueries whose errors are raised only where they are read (`subqueries.where_reached`)."""
         self.may_write = False

@@ -7,11 +7,13 @@ bound against the catalogue of then (rule S2).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
 from txndb.ids import Timestamp, make_timestamp
 from txndb.sql import types
+from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.executable import Executable
 from txndb.sql.parse import ast
@@ -182,7 +184,7 @@ class QueryRunner:
     async def _planned_at(self, at: Timestamp, source: Source) -> tuple[Block, Catalog, Executable]:
         block = self._transactions.new_block(read_only=True, at=at)
         catalog = await block.current_catalog(past=True)
-        return block, catalog, self._planner.executable(catalog, source, block)
+        return block, catalog, await interruptible(partial(self._planner.executable, catalog, source, block))
 
     # --- statements that are prepared, or read in parts
 

@@ -18,10 +18,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import suppress
+from functools import partial
 from typing import Final, Protocol
 
 from txndb.errors import InFailedTransactionError, TxndbError, sql_error
+from txndb.limits import STATEMENT_TURN_STEPS
+from txndb.sql.bridge import interruptible
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
 from txndb.sql.session.api import ColumnInfo, Notice, Result
@@ -32,7 +34,6 @@ from txndb.sql.session.kinds import PLANNED, stands_apart
 from txndb.sql.session.parameters import FunctionParameters
 from txndb.sql.session.planning.planner import Planner, must_fit, only
 from txndb.sql.session.planning.source import Source, make_source
-from txndb.sql.session.planning.turns import TURN_CHARS, parsed_in_turns
 from txndb.sql.session.presence import Presence
 from txndb.sql.session.queries.cursors import Cursor, run_execute
 from txndb.sql.session.queries.opened import OpenQueries
@@ -231,14 +232,16 @@ class Session:
         transactions = self.transactions
         self.presence.query = sql
         try:
-            source = make_source(self.services, sql, lift=True)
-            if len(sql) > TURN_CHARS and source.node is None:
-                await self._parse_in_turns(source)
-            alone = self.services.plans.get(source.text) is not None
-            if alone or len(statements := self.planner.parse(source)) == 1:
-                yield await self.guard.run(self._last(source))
+            since_s = 0.0
+            if len(sql) < STATEMENT_TURN_STEPS:
+                source, statements = self._parse_simple(sql)
+            else:
+                since_s = asyncio.get_running_loop().time()
+                source, statements = await self.guard.run(interruptible(partial(self._parse_simple, sql)))
+            if statements is None or len(statements) == 1:
+                yield await self.guard.run(self._last(source), since_s)
             elif statements:
-                async for result in self._script(sql):
+                async for result in self._script(sql, statements, since_s):
                     yield result
             else:
                 await self.guard.run(transactions.commit_implicit())
@@ -264,25 +267,24 @@ class Session:
                 goes_on.then = self.transactions.commit_implicit
         return result
 
-    async def _parse_in_turns(self, source: Source) -> None:
-        """Find a long text's syntax while others run; what is wrong with it the planner says again, in its place."""
-        with suppress(TxndbError):
-            statements = await parsed_in_turns(source.text)
-            if len(statements) == 1:
-                source.node = statements[0]
-            else:
-                self.services.syntax.put(source.text, statements)
+    def _parse_simple(self, sql: str) -> tuple[Source, list[ast.Statement] | None]:
+        """Return the source of a query string and its statements, or None for these if it is one with a cached plan."""
+        source = make_source(self.services, sql, lift=True)
+        return source, self.planner.parse(source) if self.services.plans.get(source.text) is None else None
 
-    async def _script(self, sql: str) -> AsyncIterator[Result]:
-        """Several statements: one implicit transaction, unless they open and close one themselves."""
-        statements = self.services.parsed(sql)
+    async def _script(
+        self, sql: str, statements: list[ast.Statement], since_s: float
+    ) -> AsyncIterator[Result]:
+        """Several statements: one implicit transaction, unless they open and close one themselves. The time of the
+        first counts from `since_s`, as for `Guard.run`."""
         for node in statements:
             source = Source(sql[node.pos - 1 : node.end], node=node, offset=0)
             control = isinstance(node, ast.Begin | ast.Commit | ast.Rollback)
             if self.transactions.current is None and not control:
                 self.transactions.open_implicit()
             turn = self._in_turn(source, last=node is statements[-1])
-            yield await self.guard.run(turn, goes_on=node is not statements[0])
+            yield await self.guard.run(turn, since_s, goes_on=node is not statements[0])
+            since_s = 0.0
 
     async def _in_turn(self, source: Source, *, last: bool) -> Result:
         """One of many statements; the node's other work, and a cancel, come in between."""
@@ -307,10 +309,7 @@ class Session:
         source.param_types = tuple(type_by_oid(oid) if oid else None for oid in param_oids)
         source.kinds = tuple(param_oids)
         source.client_params = True
-        if len(sql) > TURN_CHARS:
-            statements = await parsed_in_turns(sql)
-        else:
-            statements = self.services.parsed(sql)
+        statements = await interruptible(partial(self.services.parsed, sql))
         if not statements:
             source.empty = True
             return PreparedStatement(name, source)

@@ -37,7 +37,7 @@ def _with_names(text: str, names: list[str]) -> str:
     keys: list[ast.Expr] = []
     while isinstance(first, ast.Query | ast.SetOperation):
         keys += [key.expr for key in first.order_by] if isinstance(first, ast.Query) else []
-        first = first.body if isinstance(first, ast.Query) else first.left
+        first = first.body if isinstance(first, ast.Query) else first.operands[0]
     if isinstance(first, ast.Select) and len(first.targets) == len(names):
         others = [(t, name) for t, name in zip(first.targets, names, strict=True) if _name_of(t) != name]
         changed = {name for target, new in others for name in (_name_of(target), new)}

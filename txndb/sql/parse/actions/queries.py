@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
@@ -81,14 +81,25 @@ def union_op(reading: Reading, pos: int, word: Token) -> Token:
 def intersect(
     reading: Reading, pos: int, left: ast.QueryBody, all_: bool, right: ast.QueryBody
 ) -> ast.SetOperation:
-    return ast.SetOperation("INTERSECT", all_, left, right, pos=pos)
+    return _chained(reading, ast.SetOperation("INTERSECT", all_, (left, right), pos=pos))
 
 
 def set_operation(
     reading: Reading, pos: int, left: ast.QueryBody, word: Token, all_: bool, right: ast.QueryBody
 ) -> ast.SetOperation:
-    op = "UNION" if word.kind == "UNION" else "EXCEPT"
-    return ast.SetOperation("UNION" if op == "UNION" else "EXCEPT", all_, left, right, pos=pos)
+    op: Final = "UNION" if word.kind == "UNION" else "EXCEPT"
+    return _chained(reading, ast.SetOperation(op, all_, (left, right), pos=pos))
+
+
+def _chained(reading: Reading, pair: ast.SetOperation) -> ast.SetOperation:
+    """Append the right operand to the left one if that is a chain of the same operator."""
+    left, right = pair.operands
+    if isinstance(left, ast.SetOperation) and (left.op, left.all) == (pair.op, pair.all):
+        cast(list[ast.QueryBody], left.operands).append(right)
+        return left
+    msgspec.structs.force_setattr(pair, "operands", [left, right])
+    reading.set_operations.append(pair)
+    return pair
 
 
 def with_clause(

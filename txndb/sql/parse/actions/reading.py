@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NoReturn
 
 from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.sql.parse import ast
 from txndb.sql.parse.tokens import Token, syntax_error, tokenize
 
 
@@ -14,6 +15,8 @@ class Reading:
     def __init__(self, sql: str) -> None:
         self.sql = sql
         self.lookahead = Token("EOF", "", len(sql), len(sql))
+        self.set_operations: list[ast.SetOperation] = []
+        """Their operands are lists until the statement is parsed, so that a chain grows in linear time."""
 
     def fail(self, pos: int | None) -> SqlError:
         """The syntax error at the token that starts at `pos`; None: at the look-ahead."""

@@ -1,20 +1,28 @@
-"""Constant folding: immutable calls over constants are computed, AND and OR lose their neutral arguments.
+"""Constant folding: immutable calls over constants are computed, AND and OR lose their neutral arguments, and a
+long `a = 1 OR a = 2 OR …` becomes `a IN (1, 2, …)`, which is hashed and can use an index.
 
 A call that raises is left as it is: whether its error is due is known only when it is reached (CASE, empty tables).
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from txndb.errors import TxndbError
-from txndb.sql.plan.expr import And, Bound, Call, Const, Not, Or
+from txndb.sql.bridge import yield_point
+from txndb.sql.plan.expr import And, Bound, Call, Col, Const, InList, Not, Or, Param
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, transform_up
 from txndb.sql.types.core import BOOL
+
+IN_LIST_TERMS_MIN: Final = 32
+"""Shorter disjunctions are cheap as they are, and keep the form that partial indexes are matched by."""
 
 
 def fold(expr: Bound) -> Bound:
     """One expression, bottom-up."""
+    yield_point()
     children = expr.children()
     if children:
         folded = tuple(fold(c) for c in children)
@@ -26,7 +34,7 @@ def fold(expr: Bound) -> Bound:
         case And():
             return _connect(expr, True)
         case Or():
-            return _connect(expr, False)
+            return _as_in_list(expr) or _connect(expr, False)
         case Not(arg=Const(value=value)):
             return Const(BOOL, None if value is None else not value)
     return expr
@@ -40,6 +48,25 @@ def _evaluate(call: Call) -> Bound:
         return Const(call.type, call.fn(*values))
     except TxndbError:
         return call
+
+
+def _as_in_list(expr: Or) -> InList | None:
+    if len(expr.args) < IN_LIST_TERMS_MIN:
+        return None
+    column: Col | None = None
+    items: list[Bound] = []
+    for term in expr.args:
+        match term:
+            # This template is Python's own equality, which a set of the values has too.
+            case Call(source="({0} == {1})", strict=True, args=(Col() as left, Const() | Param() as item)):
+                if column not in (None, left) or left.type.kind not in ("int", "str", "bytes", "uuid"):
+                    return None
+                column = left
+                items.append(item)
+            case _:
+                return None
+    assert column is not None
+    return InList(BOOL, column, tuple(items))
 
 
 def _connect(expr: And | Or, neutral: bool) -> Bound:

@@ -8,6 +8,8 @@ side of an outer join; below a barrier only what is leakproof.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
 from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, conjuncts, is_volatile, transform
@@ -70,14 +72,22 @@ def _filter(node: Logical, conditions: list[Bound]) -> Logical:
     return Filter(node.columns, node, tuple(conditions)) if conditions else node
 
 
+def _split(conditions: list[Bound], test: Callable[[Bound], bool]) -> tuple[list[Bound], list[Bound]]:
+    """Return the conditions that pass the test, and the others."""
+    passed: list[Bound] = []
+    others: list[Bound] = []
+    for condition in conditions:
+        (passed if test(condition) else others).append(condition)
+    return passed, others
+
+
 def push(node: Logical, conditions: list[Bound]) -> Logical:
     """The operator with the conditions applied as deep as possible."""
     if not conditions:
         return node
     match node:
         case Scan():
-            stay = [c for c in conditions if is_volatile(c) or not columns_of(c)]
-            down = [c for c in conditions if c not in stay]
+            down, stay = _split(conditions, lambda c: bool(columns_of(c)) and not is_volatile(c))
             return _filter(msgspec.structs.replace(node, filters=(*node.filters, *down)), stay)
         case Filter():
             return push(node.input, [*conjuncts_of(node), *conditions])
@@ -96,8 +106,7 @@ def push(node: Logical, conditions: list[Bound]) -> Logical:
         case Sort():
             return node.with_inputs((push(node.input, conditions),))
         case Distinct(on=()):
-            stay = [c for c in conditions if is_volatile(c)]
-            down = [c for c in conditions if not is_volatile(c)]
+            stay, down = _split(conditions, is_volatile)
             return _filter(node.with_inputs((push(node.input, down),)), stay)
     return _filter(node, conditions)
 
@@ -121,14 +130,12 @@ def _project(node: Project, conditions: list[Bound]) -> Logical:
 
 def _apply(node: Apply, conditions: list[Bound]) -> Logical:
     below = {c.id for c in node.input.columns}
-    down = [c for c in conditions if columns_of(c).keys() <= below and not is_volatile(c)]
-    stay = [c for c in conditions if c not in down]
+    down, stay = _split(conditions, lambda c: columns_of(c).keys() <= below and not is_volatile(c))
     if node.param is not None and not is_volatile_plan(node.subplan):
         made = node.columns[-1]
         value = Param(made.type, node.param)
-        early = [c for c in stay if _compares(c, made, below)]
+        early, stay = _split(stay, lambda c: _compares(c, made, below))
         if early:
-            stay = [c for c in stay if c not in early]
             down += [
                 transform(c, lambda e: value if isinstance(e, Col) and e.id == made.id else None)
                 for c in early
@@ -158,8 +165,7 @@ def _aggregation(node: Aggregation, conditions: list[Bound]) -> Logical:
 def _window(node: Window, conditions: list[Bound]) -> Logical:
     """Whole partitions may go early."""
     keys = {key.id for key in node.calls[0].partition if isinstance(key, Col)}
-    down = [c for c in conditions if columns_of(c) and columns_of(c).keys() <= keys and not is_volatile(c)]
-    stay = [c for c in conditions if c not in down]
+    down, stay = _split(conditions, lambda c: set() < columns_of(c).keys() <= keys and not is_volatile(c))
     return _filter(node.with_inputs((push(node.input, down),)), stay)
 
 

@@ -1,16 +1,17 @@
 """From a statement's text to a compiled plan, through the node's caches.
 
 Plans are kept under their text, the catalogue's version, the parameters' types and what of the session they depend on;
-those made under own DDL belong to the transaction. A long statement is parsed, planned and compiled in turns (`turns`).
+those made under own DDL belong to the transaction. Parsing, planning and compiling are interruptible (`sql.bridge`).
 """
 
 from __future__ import annotations
 
-import asyncio
 import re
+from functools import partial
 from typing import Any, Final
 
 from txndb.errors import PLAN_CHANGED, RetryError, TxndbError, sql_error
+from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.leases import CatalogOutdatedError
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.uses import Use
@@ -25,7 +26,6 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.session.planning.source import Source
-from txndb.sql.session.planning.turns import TURN_CHARS, in_turns, parsed_in_turns
 from txndb.sql.session.services import PLAN_TEXT_LIGHT
 
 
@@ -143,9 +143,7 @@ class Planner:
         while True:
             catalog = block.bound() or await block.current_catalog()
             try:
-                if len(source.text) > TURN_CHARS:
-                    await self.plan_in_turns(catalog, source, block)
-                found = self.executable(catalog, source, block)
+                found = await interruptible(partial(self.executable, catalog, source, block))
                 if found.uses_more and block.lease is not None and not block.lease.is_newest():
                     raise CatalogOutdatedError("the catalogue may have changed before the statement ran")
                 return catalog, found
@@ -183,7 +181,8 @@ class Planner:
 
     async def described(self, source: Source, block: Block) -> Plan:
         """A plan that is not to be run: a statement may be prepared before the role is set that runs it."""
-        return self._plan(await block.noting_catalog(), source, block, to_run=False)[0]
+        catalog = await block.noting_catalog()
+        return (await interruptible(partial(self._plan, catalog, source, block, to_run=False)))[0]
 
     def _plan(
         self, catalog: Catalog, source: Source, block: Block, *, to_run: bool = True
@@ -210,15 +209,3 @@ class Planner:
                 frozenset(uses)
             )  # what is wrong may be right in a newer catalogue, or in this one no more
             raise
-
-    async def plan_in_turns(self, catalog: Catalog, source: Source, block: Block) -> None:
-        """Plan a long statement, in turns between which others run. `executable` finds the plan then."""
-        if self._kept(catalog, source, block) is not None:
-            return
-        if source.node is None:
-            only(source, await parsed_in_turns(source.text))
-        plan, uses = self._plan(catalog, source, block)
-        await asyncio.sleep(0)
-        found = Executable(catalog, plan, uses)
-        await in_turns(found.finish())
-        self.keep(catalog, source, block, found)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any, cast
 
 from txndb.errors import sql_error
-from txndb.sql.exec.bridge import wait
+from txndb.sql.bridge import wait
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.plan.physical import OutputColumn

@@ -1,7 +1,7 @@
 """PL/pgSQL, run by walking its tree.
 
 Each statement has a method, which gives None, or the EXIT, CONTINUE or RETURN that is on its way out. The code is plain
-Python: where SQL has to wait it does so in place (`exec.bridge`).
+Python: where SQL has to wait it does so in place (`sql.bridge`).
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ from collections.abc import Generator, Sequence
 from typing import Any
 
 from txndb.errors import sql_error
-from txndb.sql.exec.bridge import wait
+from txndb.sql.bridge import wait
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.session.routines.cursors import cursor_of, open_cursor, row_class

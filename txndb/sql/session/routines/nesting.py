@@ -23,10 +23,10 @@ from txndb.errors import (
     TxndbError,
     sql_error,
 )
+from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.uses import Use
-from txndb.sql.exec.bridge import wait
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.executable import Executable
 from txndb.sql.parse import ast

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.rights.acls import EXECUTE
 from txndb.sql.catalog.rowtypes import row_type_of
-from txndb.sql.exec.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.exec.build import Builder
 from txndb.sql.exec.codegen import Codegen, row_condition
 from txndb.sql.exec.context import ExecContext, NeedNumbers

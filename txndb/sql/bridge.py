@@ -1,4 +1,4 @@
-"""Waiting in the midst of a compiled expression.
+"""Waiting in the midst of synchronous code: a compiled expression, the parser or the planner.
 
 Expressions are plain Python functions, and a user's function that they call may read, write and wait for locks. So a
 statement with such calls runs on a greenlet (`bridged`), on which plain code can `wait` for a coroutine: what that
@@ -7,6 +7,10 @@ back. Nothing is evaluated twice, no thread or task is added, and other statemen
 
     task ── _relay ──┬─ greenlet: wait(statement) → expression → function → wait(its statement) → …
                      └─ greenlet: … goes on here, on an empty stack (`on_new_stack`)
+
+Parsing, planning and compiling never wait, but on a long statement they take longer than a leader's lease lasts. They
+run `interruptible` and call `yield_point` as they go, much as PostgreSQL calls CHECK_FOR_INTERRUPTS: the event loop
+gets a turn there, and a cancel or a timeout is raised there. Steps are counted and not timed, so that runs repeat.
 """
 
 from __future__ import annotations
@@ -18,11 +22,16 @@ from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet
 
+from txndb.limits import STATEMENT_TURN_STEPS
+
 T = TypeVar("T")
 
 
 class _Strand(greenlet):
     """Switches to its parent with what the task is to yield, or with a `partial` to be run on another one."""
+
+    steps = 0
+    next_turn = STATEMENT_TURN_STEPS
 
 
 def is_bridged() -> bool:
@@ -49,6 +58,27 @@ def wait(work: Coroutine[Any, Any, T]) -> T:
                 yielded = work.send(None)
     except StopIteration as end:
         return cast(T, end.value)
+
+
+def yield_point(steps: int = 1) -> None:
+    """Count work, and let other tasks run once enough was done. This does nothing where the code may not `wait`."""
+    strand = getcurrent()
+    if type(strand) is _Strand:
+        strand.steps += steps
+        if strand.steps >= strand.next_turn:
+            strand.next_turn = strand.steps + STATEMENT_TURN_STEPS
+            _hand_over(None)  # This is what asyncio.sleep(0) yields.
+
+
+def steps_taken() -> int:
+    """Return the work that `yield_point` has counted on the running greenlet."""
+    strand = getcurrent()
+    return strand.steps if type(strand) is _Strand else 0
+
+
+def uninterruptible(work: partial[T]) -> T:
+    """Run a function without pausing at its yield points, even if the caller is bridged."""
+    return cast(T, greenlet(work).switch())
 
 
 def on_new_stack(work: partial[T]) -> T:
@@ -81,6 +111,11 @@ def _relay(work: partial[T]) -> Generator[Any, None, T]:
             if not strands:
                 raise
             resume = partial(strands[-1].throw, type(error), error, error.__traceback__)
+
+
+async def interruptible(work: partial[T]) -> T:
+    """Run a function so that other tasks run, and a cancel arrives, at its yield points."""
+    return work() if is_bridged() else await _relay(work)
 
 
 async def bridged(work: Coroutine[Any, Any, T]) -> T:
