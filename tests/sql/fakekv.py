@@ -29,7 +29,7 @@ class FakeKV:
         self.data: SortedDict[bytes, list[tuple[int, bytes | None]]] = SortedDict()
         self.compile_program = compile_program
         self.limits = NodeLimits()
-        self.version_in_use = 3
+        self.version_in_use = 4
         self.now_us = START_US
         self.ids = 0
         self.commits = 0
@@ -175,7 +175,7 @@ class FakeTxn:
         self._check_lost()
         out: list[bytes | None] = []
         for key in keys:
-            if lock is Lock.EXCLUSIVE:
+            if lock >= Lock.EXCLUSIVE:
                 self.locked[key] = lock
             self.keys_read[key] = None
             out.append(self.writes[key] if key in self.writes else self.kv.read(key, self._start))
@@ -209,7 +209,7 @@ class FakeTxn:
             value = self.writes[key] if key in self.writes else self.kv.read(key, self._start)
             if value is None or (test is not None and not test(value)):
                 continue
-            if lock is Lock.EXCLUSIVE:
+            if lock >= Lock.EXCLUSIVE:
                 self.locked[key] = lock
             batch.append((key, value))
             count += 1

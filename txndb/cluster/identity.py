@@ -13,7 +13,7 @@ from txndb.errors import CorruptionError, StoreError
 from txndb.ids import NodeId
 from txndb.storage.engine import Engine, WriteBatch
 
-SPOKEN: Final = 3
+SPOKEN: Final = 4
 """The newest cluster version that this program understands: raised with each change of what members write or send."""
 
 IDENTITY_KEY = store_key(b"identity")

@@ -23,6 +23,9 @@ Write = tuple[bytes, bytes | None]
 """(key, value), or (key, None) for a deletion."""
 
 COMMITTED, ABORTED, UNKNOWN_TOO_OLD = 1, 2, 3
+BLOCK, NOWAIT, SKIP_LOCKED = 0, 1, 2
+"""Wait policies, since cluster version 4. With NOWAIT a request is refused with 55P03 where it would wait for a running
+transaction or wound it. With SKIP_LOCKED a `Get` leaves those keys out."""
 OUTLIVED: Final = "it lasted longer than outcomes are kept"
 
 
@@ -40,8 +43,8 @@ class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Lock points in `mode` (1 shared, 2 exclusive) and read their newest values. Mode 3, since cluster version 3: only
-    those are locked exclusively that nobody else has so; of the others there is no value."""
+    """Lock points in `mode` (1 shared, 2 exclusive) and read their newest values. Mode 3 is how cluster version 3
+    asks for exclusive locks with SKIP_LOCKED."""
 
     txn: TxnMeta
     token: bytes
@@ -52,6 +55,7 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Longest wait for the locks; 0: no bound."""
     patient: bool = False
     """It waits for others that are patient too, whatever their age (READ COMMITTED). Since cluster version 3."""
+    wait_policy: int = BLOCK
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -70,6 +74,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     may_pass: bool = False
     """Where an older transaction writes in the page, lock the rows chosen and not the span: the gateway reads it again
     at the commit timestamp. Since cluster version 3."""
+    wait_policy: int = BLOCK
 
 
 class SnapshotGet(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -208,6 +213,7 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
     start: bytes
     end: bytes
     wait_us: int = 0
+    wait_policy: int = BLOCK
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
@@ -231,14 +237,16 @@ class Bound(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 
 class Loosen(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """Of points locked EXCLUSIVE, keep some SHARED and free others. `number` rises with each request of an attempt,
-    so that a late copy does nothing. Since cluster version 3."""
+    """Downgrade the exclusive locks on `shared`, and release the locks on `freed`. `number` rises with each request of
+    an attempt, so that a late copy does nothing. Since cluster version 3."""
 
     txn: TxnMeta
     token: bytes
     number: int
     shared: list[bytes]
     freed: list[bytes]
+    spans: list[tuple[bytes, bytes, int]] = []
+    """The (start, end, mode) in which span locks are released. Since cluster version 4."""
 
 
 class SetBorder(msgspec.Struct, frozen=True, array_like=True, tag=21):
@@ -304,6 +312,8 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
     token: bytes
     values: list[bytes | None]
     newest: Timestamp
+    skipped: tuple[bytes, ...] = ()
+    """The keys that SKIP_LOCKED left out. Their values are None."""
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):

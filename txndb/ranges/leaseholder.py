@@ -28,7 +28,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.encoding.keys import META_END
-from txndb.errors import InternalError, TxndbError, UnavailableError
+from txndb.errors import InternalError, SqlError, TxndbError, UnavailableError
 from txndb.ids import AttemptId, ReplicaId, Timestamp, make_timestamp
 from txndb.limits import (
     FUTURE_US_MAX,
@@ -54,7 +54,16 @@ from txndb.ranges.command import (
 )
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.handover import encode_handover
-from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, RUN_MIN, SHARED, Item, are_ascending, items_of_keys
+from txndb.ranges.lockitems import (
+    EXCLUSIVE,
+    FREE_ONLY,
+    RUN_MIN,
+    SHARED,
+    Item,
+    are_ascending,
+    items_of_keys,
+    with_their_ties,
+)
 from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
 from txndb.ranges.meter import Meter
 from txndb.ranges.outputs import Answer, Handle, Handover, Lost, Outbox, WakeIn
@@ -561,7 +570,7 @@ class Leaseholder:
         entry = self._open(request.txn, request.token, request.patient)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.keys[0])
-        if request.mode == FREE_ONLY:
+        if request.wait_policy == api.SKIP_LOCKED or request.mode == FREE_ONLY:
             return self._get_free(request, entry, handle)
         items = items_of_keys(request.keys, request.mode)
         gather = self._reader.gather_run if items[0][1] is not None else self._reader.gather
@@ -576,15 +585,19 @@ class Leaseholder:
         return api.ANSWER_TOO_LARGE if found is None else api.Values(entry.token, *found)
 
     def _get_free(self, request: api.Get, entry: LockEntry, handle: Handle) -> api.Response | None:
-        """Nobody waits for another's exclusive lock, nor wounds it; of shared ones, as ever."""
-        free = [key for key in request.keys if not self.locks.is_taken(entry, key)]
-        if free and not self._acquire(entry, items_of_keys(free, EXCLUSIVE), handle, request):
+        """Lock and read those keys that no running transaction has locked in a conflicting mode."""
+        mode = min(request.mode, EXCLUSIVE)
+        free: list[bytes] = []
+        skipped: list[bytes] = []
+        for keys in with_their_ties(request.keys):
+            (skipped if self.locks.is_taken(entry, items_of_keys(keys, mode)) else free).extend(keys)
+        if free and not self._acquire(entry, [(key, None, mode) for key in free], handle, request):
             return None
         found = self._reader.gather(free, NEWEST)
         if found is None:
             return api.ANSWER_TOO_LARGE
         values = dict(zip(free, found[0], strict=True))
-        return api.Values(entry.token, [values.get(key) for key in request.keys], found[1])
+        return api.Values(entry.token, [values.get(key) for key in request.keys], found[1], tuple(skipped))
 
     def _open(self, txn: api.TxnMeta, token: bytes, patient: bool = False) -> LockEntry | None:
         entry = self.locks.open(txn, token)
@@ -606,6 +619,8 @@ class Leaseholder:
         self, entry: LockEntry, items: list[Item], handle: Handle, request: api.Get | api.Scan | api.LockSpan
     ) -> bool:
         """Lock, or park the request in the lock table for as long as it may wait."""
+        if request.wait_policy == api.NOWAIT and self.locks.is_taken(entry, items):
+            raise SqlError("55P03", "could not obtain lock")
         due_us = self.clock.source.monotonic_us() + request.wait_us if request.wait_us else 0
         granted = self.locks.acquire(entry, items, (handle, request), due_us)
         if not granted and due_us:
@@ -627,7 +642,8 @@ class Leaseholder:
         items = self._items_of_page(start, end, page, request.mode)
         if len(items) > RUN_MIN and entry.has_many_points and self.locks.is_free(entry, start, end):
             items = [(start, end, EXCLUSIVE)]
-        passed = request.may_pass and self.locks.has_older_writer(entry, start, end)
+        may_wound = request.wait_policy == api.BLOCK
+        passed = request.may_pass and self.locks.has_writer(entry, start, end, only_older=may_wound)
         # Never past what is prepared: its client may have been told of its commit.
         passed = passed and all(one.part_of(start, end) is None for one in self.state.prepares.values())
         if passed:
@@ -1070,7 +1086,7 @@ class Leaseholder:
         """Never "moved": its number must count here. What a split took away stays locked."""
         entry = self.locks.find(request.txn.attempt, request.token)
         if entry is not None:
-            self.locks.loosen(entry, request.number, request.shared, request.freed)
+            self.locks.loosen(entry, request)
         return api.Ok()
 
     def _on_describe(self, request: api.Describe, handle: Handle) -> api.Response | None:

@@ -19,13 +19,32 @@ from typing import Final
 
 SHARED, EXCLUSIVE = 1, 2
 FREE_ONLY = 3
-"""In a request: EXCLUSIVE where nobody else has it so, and nothing elsewhere. Since cluster version 3."""
+"""The mode by which gateways of cluster version 3 ask for EXCLUSIVE with the wait policy SKIP_LOCKED."""
 
 Item = tuple[bytes, bytes | None, int]
 """(key, None, mode) for a point, (start, end, mode) for a span."""
 
 RUN_MIN: Final = 64
 """Fewer keys are locked one by one: a point is looked up faster than a span."""
+
+
+def tie_of(key: bytes) -> bytes:
+    """The key right after a row's or a unique index entry's, where no value is ever stored.
+
+    A lock on the tie protects the existence of the key, whereas a lock on the key itself protects its value. Foreign
+    keys and FOR KEY SHARE lock the tie shared. DELETE, FOR UPDATE and changes of a key lock it exclusively."""
+    return key + b"\0"
+
+
+def with_their_ties(keys: Iterable[bytes]) -> list[list[bytes]]:
+    """Group each key with its tie where that follows it: such a pair is granted together or not at all."""
+    groups: list[list[bytes]] = []
+    for key in keys:
+        if groups and key == tie_of(groups[-1][0]):
+            groups[-1].append(key)
+        else:
+            groups.append([key])
+    return groups
 
 
 def items_of_keys(keys: Sequence[bytes], mode: int) -> list[Item]:

@@ -32,7 +32,7 @@ from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import InternalError, LimitError
 from txndb.ids import RangeId, Timestamp, Token
 from txndb.limits import GET_KEYS_MAX, LOCK_WAITERS_MAX
-from txndb.ranges.api import TxnMeta
+from txndb.ranges.api import Loosen, TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.spans import HeldSpans
 
@@ -406,20 +406,25 @@ class LockTable:
         points = entry.points
         self._free(entry, {key: points.pop(key) for key in written if key in points})
         entry.spans.cut_below(end)
+        self._spans_shrank(entry)
+
+    def loosen(self, entry: LockEntry, request: Loosen) -> None:
+        """Downgrade or release some of an entry's locks, and grant the waiters that can go on."""
+        if entry.state is not EntryState.ACTIVE or entry.loosened is None or request.number <= entry.loosened:
+            return
+        entry.loosened = request.number
+        points = entry.points
+        gone = {key: points.pop(key) for key in (*request.shared, *request.freed) if key in points}
+        self._free(entry, gone)
+        self._grant(entry, [(key, None, SHARED) for key in request.shared if key in gone])
+        for span in request.spans:
+            entry.spans.remove(*span)
+        self._spans_shrank(entry)
+
+    def _spans_shrank(self, entry: LockEntry) -> None:
         for mode, holders in self._span_holders.items():
             if not entry.spans.has(mode):
                 holders.pop(entry, None)
-        self.pump()
-
-    def loosen(self, entry: LockEntry, number: int, shared: list[bytes], freed: list[bytes]) -> None:
-        """Of an entry's exclusive points, keep some SHARED and free others; grants who can go on."""
-        if entry.state is not EntryState.ACTIVE or entry.loosened is None or number <= entry.loosened:
-            return
-        entry.loosened = number
-        points = entry.points
-        gone = {key: points.pop(key) for key in (*shared, *freed) if points.get(key) == EXCLUSIVE}
-        self._free(entry, gone)
-        self._grant(entry, [(key, None, SHARED) for key in shared if key in gone])
         self.pump()
 
     def _free(self, entry: LockEntry, points: dict[bytes, int]) -> None:
@@ -470,13 +475,12 @@ class LockTable:
             self.pump()
         return over, min((w.due_us for w in self._waiters if w.due_us), default=0)
 
-    def is_taken(self, entry: LockEntry, key: bytes) -> bool:
-        """Whether somebody else has the key EXCLUSIVE."""
-        lock = self._points.get(key)
-        if lock is not None and lock.exclusive is not None and lock.exclusive is not entry:
-            return True
-        holders = self._span_holders[EXCLUSIVE]
-        return any(holder is not entry and holder.spans.covers(key, None, EXCLUSIVE) for holder in holders)
+    def is_taken(self, entry: LockEntry, items: list[Item]) -> bool:
+        """Whether a request would wait for a running transaction, or wound one. A transaction that is committing does
+        not count: its client may already know that it has ended."""
+        request = Waiter(entry, self._missing(entry, items), None)
+        holders = (holder for holder, _ in self._holders(request) if holder is not entry)
+        return any(holder.state is EntryState.ACTIVE for holder in holders) or self._older_waits(request)
 
     def is_free(self, entry: LockEntry, start: bytes, end: bytes) -> bool:
         """Whether nobody but the entry has a lock in [start, end), or waits for any."""
@@ -485,10 +489,14 @@ class LockTable:
         request = Waiter(entry, [(start, end, EXCLUSIVE)], None)
         return all(holder is entry for holder, _ in self._holders(request))
 
-    def has_older_writer(self, entry: LockEntry, start: bytes, end: bytes) -> bool:
-        """Whether an older transaction that has not begun to commit holds something in [start, end) EXCLUSIVE."""
-        holders = self._holders(Waiter(entry, [(start, end, SHARED)], None))
-        return any(holder.state is EntryState.ACTIVE and holder.age < entry.age for holder, _ in holders)
+    def has_writer(self, entry: LockEntry, start: bytes, end: bytes, *, only_older: bool) -> bool:
+        """Whether another transaction that has not begun to commit holds something in [start, end) EXCLUSIVE."""
+        return any(
+            holder is not entry
+            and holder.state is EntryState.ACTIVE
+            and (holder.age < entry.age or not only_older)
+            for holder, _ in self._holders(Waiter(entry, [(start, end, SHARED)], None))
+        )
 
     def blockers(self, waiter: Waiter) -> list[LockEntry]:
         """Whom a waiter waits for: who holds what it wants, then who is before it in the queue."""

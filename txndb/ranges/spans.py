@@ -44,6 +44,20 @@ class HeldSpans:
         starts[low:high] = [start]
         ends[low:high] = [end]
 
+    def remove(self, start: bytes, end: bytes, mode: int) -> None:
+        """Release [start, end) in one mode. What a span has outside of it stays held."""
+        starts, ends = self._by_mode.get(mode, ([], []))
+        low, high = bisect_right(ends, start), bisect_left(starts, end)
+        if low >= high:
+            return
+        first, last = starts[low], ends[high - 1]
+        del starts[low:high], ends[low:high]
+        if not starts:
+            del self._by_mode[mode]
+        for left in ((first, start), (end, last)):
+            if left[0] < left[1]:
+                self.add(*left, mode)
+
     def has(self, mode: int) -> bool:
         """Whether any span of `mode` is held."""
         return mode in self._by_mode

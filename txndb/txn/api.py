@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Protocol
+from contextlib import AbstractContextManager
+from typing import NamedTuple, Protocol
 
 from txndb.ids import Timestamp
 from txndb.limits import NodeLimits
@@ -26,11 +27,23 @@ something else; caches inside."""
 
 
 class Lock(enum.IntEnum):
-    """What a read locks. Snapshots never lock; read-write transactions lock SHARED at least."""
+    """What a read locks, from the weakest to the strongest. Snapshots never lock; a `Txn` locks SHARED at least."""
 
     NONE = 0
-    SHARED = 1
-    EXCLUSIVE = 2
+    KEY_SHARE = 1
+    """The row's tie is locked shared (`lockitems.tie_of`), as by FOR KEY SHARE. A `Txn` reads it as SHARED."""
+    SHARED = 2
+    EXCLUSIVE = 3
+    UPDATE = 4
+    """The row and its tie are locked exclusively, as by FOR UPDATE and DELETE."""
+
+
+class LockMark(NamedTuple):
+    """How many locks of each kind a transaction had taken at a savepoint."""
+
+    exclusive: int = 0
+    shared: int = 0
+    spans: int = 0
 
 
 class Claim(enum.IntEnum):
@@ -62,7 +75,7 @@ class ReadView(Protocol):
     ) -> AsyncIterator[list[KeyValue]]:
         """Pairs in [start, end) that pass `program`, in key order (descending with `reverse`), in batches; at most
         `limit` pairs in all when it is not 0. In a transaction the whole span read is locked SHARED, and with
-        `lock=EXCLUSIVE` each returned key EXCLUSIVE as well (rule K2).
+        an exclusive `lock` each returned key is locked in that mode as well (rule K2).
 
         A program that digests gives one pair a page, with an empty key; it has no `limit`, and goes forward."""
 
@@ -139,9 +152,12 @@ class Txn(ReadView, Protocol):
     def follow(self, seen: Timestamp) -> None:
         """Commit above this time: something was decided by what a glance saw then."""
 
-    async def claim(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
-        """Lock those keys EXCLUSIVE that no other transaction has so, without waiting for it; whether they have
+    async def claim(self, keys: Sequence[bytes], lock: Lock, since: Timestamp) -> list[Claim]:
+        """Lock those keys on which no running transaction has a conflicting lock, and tell for each whether it has
         changed since a glance at that time."""
+
+    def without_waiting(self) -> AbstractContextManager[None]:
+        """A context in which requests fail with 55P03 instead of waiting for a running transaction or wounding it."""
 
     async def lock(self, keys: Sequence[bytes]) -> None:
         """Lock keys EXCLUSIVE without reading them."""
@@ -163,12 +179,12 @@ class Txn(ReadView, Protocol):
         """Undo buffered writes after the mark; locks are kept (rule K2). `RetryError` if the attempt is known to have
         lost one (rule K7)."""
 
-    def lock_mark(self) -> tuple[int, int]:
+    def lock_mark(self) -> LockMark:
         """A mark among its locks."""
 
-    async def loosen(self, mark: tuple[int, int]) -> None:
+    async def loosen(self, mark: LockMark) -> None:
         """After `rollback_to`: keys locked EXCLUSIVE since the mark stay SHARED, as they were read (K7). A patient
-        transaction frees them."""
+        transaction releases every lock that it has taken since (K2)."""
 
     def commit_within(self, validity: Validity) -> None:
         """Require that the commit timestamp lies within these bounds (rule D1). They are looked at when it is final: a

@@ -21,8 +21,8 @@ from __future__ import annotations
 import asyncio
 import sys
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from itertools import islice
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 from txndb.errors import (
@@ -37,17 +37,18 @@ from txndb.ids import Timestamp, Token, make_attempt_id
 from txndb.limits import CHECKED_LOCKS_MAX, GET_KEYS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY
+from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, tie_of, with_their_ties
 from txndb.storage.history import Period
 from txndb.storage.mvcc import Digester
 from txndb.txn import passing
-from txndb.txn.api import Claim, KeyValue, Lock, Validity
+from txndb.txn.api import Claim, KeyValue, Lock, LockMark, Validity
 from txndb.txn.commit import Commit
 from txndb.txn.gateway import Gateway, must_be_bounded
 from txndb.txn.keyorder import RUN_KEYS, KeyOrder
 from txndb.txn.recovery import gather
 from txndb.txn.refilter import may_be_the_programs, refiltered
 from txndb.txn.routing import Sender
+from txndb.txn.unlocking import Locks, pop_after, spans_to_release
 
 ENDING_S: Final = 0.2
 """A transaction that looks for free rows waits so long at most for the locks of those that have ended."""
@@ -58,6 +59,8 @@ FOREVER = Timestamp((1 << 63) - 1)
 BACKGROUND_TIMEOUT_US = 600_000_000
 DIGESTS_VERSION = 2
 """The cluster's version from which on leaseholders answer a page of rows by a digest."""
+WAIT_POLICY_VERSION: Final = 4
+"""The cluster's version from which on leaseholders know wait policies, and release spans at a savepoint."""
 
 Read = Callable[[bytes, api.SnapshotGet | api.SnapshotScan, int], Awaitable[api.Response]]
 """As `Sender.send`."""
@@ -233,6 +236,15 @@ def advance(
     return (resume or high), end
 
 
+def _mode(lock: Lock) -> int:
+    """The mode in which a leaseholder locks a row that is read with `lock`."""
+    return EXCLUSIVE if lock >= Lock.EXCLUSIVE else SHARED
+
+
+def _with_ties(keys: Sequence[bytes]) -> list[bytes]:
+    return [one for key in keys for one in (key, tie_of(key))]
+
+
 class Transaction(Reads):
     """One attempt of a read-write transaction (`txndb.txn.api.Txn`)."""
 
@@ -250,7 +262,7 @@ class Transaction(Reads):
         self.spans: list[tuple[bytes, bytes | None, Token]] = []
         self._unanswered: dict[bytes, None] = {}
         """Keys of requests for locks that were given up: they may be granted yet, under a token nobody knows."""
-        self._exclusive: dict[bytes, None] = {}
+        self._exclusive: Locks = {}
         """The keys known to be locked EXCLUSIVE. Not a set: the collector of garbage would look through it."""
         self.writes: dict[bytes, bytes | None] = {}
         self._write_bytes = 0
@@ -276,8 +288,9 @@ class Transaction(Reads):
         self.passed: list[passing.PassedPage] = []
         self._is_replay = age is not None
         self._requests = 0
-        self._shared: dict[bytes, None] = {}
-        """The keys that a patient transaction has locked SHARED: a savepoint frees none of them."""
+        self._shared: Locks = {}
+        """What a patient transaction has locked SHARED."""
+        self._wait_policy = api.BLOCK
         gateway.register(self)
 
     # -- what a session sees -------------------------------------------------------------------------------
@@ -343,43 +356,61 @@ class Transaction(Reads):
             else:
                 del self.writes[key]
 
-    def lock_mark(self) -> tuple[int, int]:
+    def lock_mark(self) -> LockMark:
         """A mark among its locks."""
-        return len(self._exclusive), len(self.spans)
+        return LockMark(len(self._exclusive), len(self._shared), len(self.spans))
 
-    async def loosen(self, mark: tuple[int, int]) -> None:
-        """Keys locked EXCLUSIVE since the mark, and not written, stay SHARED; a patient transaction frees them."""
+    async def loosen(self, mark: LockMark) -> None:
+        """Keys locked EXCLUSIVE since the mark stay SHARED. A patient transaction releases all it has locked since."""
         if self._gateway.version_in_use < 3:
             return
-        later = islice(reversed(self._exclusive), max(0, len(self._exclusive) - mark[0]))
-        groups = await self.by_range([k for k in later if k not in self.writes], self._sender.deadline_us())
-        freed: set[bytes] = set()
+        undone = {
+            EXCLUSIVE: pop_after(self._exclusive, mark.exclusive),
+            SHARED: pop_after(self._shared, mark.shared),
+        }
+        keys = [one for locks in undone.values() for one in locks if isinstance(one, bytes)]
         try:
-            for descriptor, keys in groups:
-                for first in range(0, len(keys), GET_KEYS_MAX):
-                    freed.update(await self._loosen(descriptor, keys[first : first + GET_KEYS_MAX]))
-                    await asyncio.sleep(0)
+            await self._loosen([(key, None) for key in dict.fromkeys(keys) if key not in self._exclusive], 0)
+            if self.patient and self._gateway.version_in_use >= WAIT_POLICY_VERSION:
+                for mode, kept in ((EXCLUSIVE, self._exclusive), (SHARED, self._shared)):
+                    await self._loosen(spans_to_release(undone[mode], kept), mode)
         except BaseException:
             self.dead("a rollback to a savepoint was cut short")  # it might free what is locked anew
             raise
-        if freed:
-            self.spans[mark[1] :] = [
-                s for s in self.spans[mark[1] :] if s[1] is not None or s[0] not in freed
-            ]
+        if self.patient:
+            del self.spans[mark.spans :]
 
-    async def _loosen(self, descriptor: RangeDescriptor, keys: Sequence[bytes]) -> list[bytes]:
-        """Those of one range; the keys that are free now."""
-        shared: list[bytes] = []
-        freed: list[bytes] = []
-        for key in keys:
-            del self._exclusive[key]
-            (freed if self.patient and key not in self._shared else shared).append(key)
-        if freed:  # its entry may be left without a lock
-            self._unanswered[min(keys)] = None
-        self._requests += 1
-        request = api.Loosen(self.meta, self.token_for(descriptor), self._requests, shared, freed)
-        await self._sender.send(min(keys), request, self._sender.deadline_us())
-        return freed
+    async def _loosen(self, locks: Sequence[api.Span], mode: int) -> None:
+        """Downgrade or release points, and release spans of `mode`."""
+        unnamed = [(start, end, Token(b"")) for start, end in locks]
+        for descriptor, _, here in await self.by_token(unnamed, self._sender.deadline_us()):
+            if self.patient:  # its entry may be left without a lock
+                self._unanswered[here[0][0]] = None
+            for first in range(0, len(here), GET_KEYS_MAX):
+                self._requests += 1
+                request = api.Loosen(self.meta, self.token_for(descriptor), self._requests, [], [], [])
+                for start, end in here[first : first + GET_KEYS_MAX]:
+                    if end is not None:
+                        request.spans.append((start, end, mode))
+                    elif self.patient and start not in self._shared:
+                        request.freed.append(start)
+                    else:
+                        request.shared.append(start)
+                await self._sender.send(here[0][0], request, self._sender.deadline_us())
+                await asyncio.sleep(0)
+
+    @contextmanager
+    def without_waiting(self) -> Iterator[None]:
+        """NOWAIT. Earlier cluster versions only know a very short wait, in which a younger holder is wounded."""
+        before = self._wait_policy, self.lock_wait_us
+        if self._gateway.version_in_use >= WAIT_POLICY_VERSION:
+            self._wait_policy = api.NOWAIT
+        else:
+            self.lock_wait_us = 1
+        try:
+            yield
+        finally:
+            self._wait_policy, self.lock_wait_us = before
 
     def commit_within(self, validity: Validity) -> None:
         """Require that c lies within a catalogue lease (D1), whose end moves while it is renewed (D3)."""
@@ -420,9 +451,11 @@ class Transaction(Reads):
         wanted = [key for key in keys if key not in writes] if writes else list(keys)
         values: dict[bytes, bytes | None] = {}
         if wanted:
-            await self._lock_points(wanted, max(lock, Lock.SHARED), values)
-        if not writes and len(keys) == len(values):
+            await self._lock_points(wanted, lock, values)
+        if not writes:
             return [values[key] for key in keys]
+        if lock is Lock.UPDATE:
+            await self.lock([tie_of(key) for key in keys if key in writes])
         return [writes[key] if key in writes else values[key] for key in keys]
 
     async def lock(self, keys: Sequence[bytes]) -> None:
@@ -449,49 +482,84 @@ class Transaction(Reads):
         if seen > self.newest:
             self.newest = seen
 
-    async def claim(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
+    async def claim(self, keys: Sequence[bytes], lock: Lock, since: Timestamp) -> list[Claim]:
         """Lock what is free, and say what of it has changed since a glance. What ended here before is waited for: its
         client was told so, and its locks are not to be taken for somebody's."""
         if ending := self._gateway.finishing():
             await asyncio.wait(ending, timeout=ENDING_S)
-        claims: dict[bytes, Claim] = {key: Claim.OWN for key in keys if key in self.writes}
-        others = [key for key in keys if key not in claims]
-        deadline_us = self._sender.deadline_us()
-        for _, part in await self.by_range(others, deadline_us):
-            await self._claim(list(part), since, claims)
-        return [claims[key] for key in keys]
+        if self._gateway.version_in_use < WAIT_POLICY_VERSION:
+            lock = Lock.EXCLUSIVE
+        elif lock is Lock.KEY_SHARE:
+            if self.patient:
+                return await self._claim_ties(keys, since)
+            lock = Lock.SHARED
+        asked = list(dict.fromkeys(_with_ties(keys) if lock is Lock.UPDATE else keys))
+        claims: dict[bytes, Claim] = {key: Claim.OWN for key in asked if key in self.writes}
+        await self._claim([key for key in asked if key not in claims], _mode(lock), since, claims)
+        return [min(claims[key], claims.get(tie_of(key), Claim.OWN)) for key in keys]
 
-    async def _claim(self, keys: list[bytes], since: Timestamp, claims: dict[bytes, Claim]) -> None:
+    async def _claim_ties(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
+        """FOR KEY SHARE. The rows stay unlocked, so it takes a second look to know that they are unchanged."""
+        claims = await self.claim([tie_of(key) for key in keys], Lock.SHARED, since)
+        then = await Glance(self._gateway, self, since).get(keys)
+        now = await self.glance(at_once=True).get(keys)
+        return [
+            min(one, Claim.OWN if a == b else Claim.CHANGED)
+            for one, a, b in zip(claims, then, now, strict=True)
+        ]
+
+    async def _claim(
+        self, keys: list[bytes], mode: int, since: Timestamp, claims: dict[bytes, Claim]
+    ) -> None:
+        for descriptor, part in await self.by_range(keys, self._sender.deadline_us()):
+            response = await self._lock_free_keys(descriptor, list(part), mode)
+            if response is None:
+                await self._claim(list(part), mode, since, claims)
+                continue
+            claims.update(dict.fromkeys(response.skipped, Claim.TAKEN))
+            held = with_their_ties(key for key in part if key not in claims)
+            for group in held:
+                if response.newest > since and len(held) > 1:  # which of them has changed?
+                    await self._claim(group, mode, since, claims)
+                else:
+                    claims.update(
+                        dict.fromkeys(group, Claim.CHANGED if response.newest > since else Claim.OWN)
+                    )
+
+    async def _lock_free_keys(
+        self, descriptor: RangeDescriptor, keys: list[bytes], mode: int
+    ) -> api.Values | None:
+        """One request with SKIP_LOCKED, as well as the cluster's version can say that. None: the range has moved."""
         self._must_live()
-        deadline_us = self._sender.deadline_us()
-        descriptor = await self._sender.route(keys[0], deadline_us)
-        mode, wait_us = (
-            (FREE_ONLY, self.lock_wait_us) if self._gateway.version_in_use >= 3 else (EXCLUSIVE, 1)
+        version = self._gateway.version_in_use
+        asked, wait_us, policy = mode, self.lock_wait_us, api.BLOCK
+        if version >= WAIT_POLICY_VERSION:
+            policy = api.SKIP_LOCKED
+        elif version == 3:
+            asked = FREE_ONLY
+        else:
+            wait_us = 1
+        request = api.Get(
+            self.meta, self.token_for(descriptor), keys, asked, True, wait_us, self.patient, policy
         )
-        request = api.Get(self.meta, self.token_for(descriptor), keys, mode, True, wait_us, self.patient)
         try:
-            response = await self._ask_for_locks(keys[0], request, deadline_us)
-        except LockTimeoutError:  # of a member that knows no other way
-            claims.update(dict.fromkeys(keys, Claim.TAKEN))
-            return
+            response = await self._ask_for_locks(keys[0], request, self._sender.deadline_us())
+        except LockTimeoutError:
+            return api.Values(b"", [], Timestamp(0), tuple(keys))
         if isinstance(response, api.Moved):
-            for key in keys:
-                await self._claim([key], since, claims)
-            return
+            return None
         if not isinstance(response, api.Values):
             raise self.lost(response)
-        held = [key for key, value in zip(keys, response.values, strict=True) if value is not None]
-        self._remember(descriptor, response.token, [(key, None) for key in held])
+        skipped = response.skipped
+        if policy == api.BLOCK:
+            skipped = tuple(key for key, value in zip(keys, response.values, strict=True) if value is None)
+        held = [key for key in keys if key not in skipped]
+        self._remember(descriptor, response.token, [(key, None) for key, *_ in with_their_ties(held)])
         if not held:  # the leaseholder has opened an entry for it all the same
             self._unanswered[keys[0]] = None
-        self._exclusive.update(dict.fromkeys(held))
+        self._note(held, mode)
         self._found(response.newest)
-        if response.newest > since and len(held) > 1:
-            for key in held:  # which of them?
-                await self._claim([key], since, claims)
-        for key, value in zip(keys, response.values, strict=True):
-            found = Claim.CHANGED if response.newest > since else Claim.OWN
-            claims.setdefault(key, Claim.TAKEN if value is None else found)
+        return api.Values(response.token, response.values, response.newest, skipped)
 
     async def _lock_points(
         self, keys: list[bytes], lock: Lock, values: dict[bytes, bytes | None] | None
@@ -499,6 +567,8 @@ class Transaction(Reads):
         """Page by page: one request for all keys of a bulk load would keep its leaseholder from its heartbeats."""
         deadline_us = self._sender.deadline_us()
         wanted = list(dict.fromkeys(keys))
+        if lock is Lock.UPDATE:
+            wanted = _with_ties(wanted)
         for first in range(0, len(wanted), GET_KEYS_MAX):
             if first:
                 await asyncio.sleep(0)
@@ -507,22 +577,24 @@ class Transaction(Reads):
     async def _lock_page(
         self, todo: list[bytes], lock: Lock, values: dict[bytes, bytes | None] | None, deadline_us: int
     ) -> None:
+        mode = _mode(lock)
         while todo:
             groups = [(d, list(keys)) for d, keys in await self.by_range(todo, deadline_us)]
             todo = []
             for descriptor, part in groups:
-                briefly = self.patient and len(part) > 1
-                wait_us = TOGETHER_US if briefly else self.lock_wait_us
-                token = self.token_for(descriptor)
+                rows = [key for key, *_ in with_their_ties(part)] if lock is Lock.UPDATE else part
+                briefly = self.patient and len(rows) > 1 and self._wait_policy == api.BLOCK
+                waits = TOGETHER_US if briefly else self.lock_wait_us, self.patient, self._wait_policy
                 request = api.Get(
-                    self.meta, token, part, int(lock), values is not None, wait_us, self.patient
+                    self.meta, self.token_for(descriptor), part, mode, values is not None, *waits
                 )
                 try:
                     response = await self._ask_for_locks(part[0], request, deadline_us)
                 except (AnswerTooLargeError, LockTimeoutError) as error:
-                    if len(part) == 1 or not (briefly or isinstance(error, AnswerTooLargeError)):
+                    if len(rows) == 1 or not (briefly or isinstance(error, AnswerTooLargeError)):
                         raise
-                    for half in (part[: len(part) // 2], part[len(part) // 2 :]):
+                    middle = part.index(rows[len(rows) // 2])
+                    for half in (part[:middle], part[middle:]):
                         await self._lock_page(half, lock, values, self._sender.deadline_us())
                     continue
                 if isinstance(response, api.Moved):
@@ -531,15 +603,19 @@ class Transaction(Reads):
                 if not isinstance(response, api.Values):
                     raise self.lost(response)
                 # What is only written is checked when it is prepared: two of the keys tell where there are locks.
-                held = part if values is not None else {part[0]: None, part[-1]: None}
+                held = rows if values is not None else {part[0]: None, part[-1]: None}
                 self._remember(descriptor, response.token, [(key, None) for key in held])
-                if lock is Lock.EXCLUSIVE:
-                    self._exclusive.update(dict.fromkeys(part))
-                elif self.patient:
-                    self._shared.update(dict.fromkeys(part))
+                self._note(part, mode)
                 if values is not None:
                     self._found(response.newest)
                     values.update(zip(part, response.values, strict=True))
+
+    def _note(self, locks: Sequence[bytes | tuple[bytes, bytes]], mode: int) -> None:
+        """Record granted locks, so that they are not asked for again and a savepoint can release them."""
+        if mode == EXCLUSIVE:
+            self._exclusive.update(dict.fromkeys(locks))
+        elif self.patient:
+            self._shared.update(dict.fromkeys(locks))
 
     def _found(self, version: Timestamp) -> None:
         """The newest version among some points that were locked."""
@@ -560,13 +636,15 @@ class Transaction(Reads):
             deadline_us = self._sender.deadline_us()
             descriptor = await self._sender.route(start, deadline_us)
             high = min(end, descriptor.end)
-            request = api.LockSpan(self.meta, self.token_for(descriptor), start, high, self.lock_wait_us)
+            token = self.token_for(descriptor)
+            request = api.LockSpan(self.meta, token, start, high, self.lock_wait_us, self._wait_policy)
             response = await self._ask_for_locks(start, request, deadline_us)
             if isinstance(response, api.Moved):
                 continue
             if not isinstance(response, api.Values):
                 raise self.lost(response)
             self._remember(descriptor, response.token, [(start, high)])
+            self._note([(start, high)], EXCLUSIVE)
             start = high
 
     async def ingest(self, writes: Sequence[api.Write]) -> None:
@@ -619,7 +697,7 @@ class Transaction(Reads):
     ) -> AsyncIterator[list[KeyValue]]:
         """Newest pairs in [start, end), the spans read locked SHARED (rows EXCLUSIVE with `lock`); own writes seen."""
         left = limit
-        mode = 2 if lock is Lock.EXCLUSIVE else 1
+        mode = _mode(lock)
         while start < end:
             self._must_live()
             deadline_us = self._sender.deadline_us()
@@ -628,16 +706,19 @@ class Transaction(Reads):
             overlay = self.buffered(low, high)
             page_limit = left + len(overlay) if left else 0
             token = self.token_for(descriptor)
-            waits = self.lock_wait_us, self.patient, mode == 2 and bool(program) and self._may_pass()
-            request = api.Scan(self.meta, token, low, high, mode, page_limit, reverse, program, *waits)
+            waits = self.lock_wait_us, self.patient, mode == EXCLUSIVE and bool(program) and self._may_pass()
+            request = api.Scan(
+                self.meta, token, low, high, mode, page_limit, reverse, program, *waits, self._wait_policy
+            )
             try:
                 response = await self._ask_for_locks(low, request, deadline_us)
             except TxndbError as error:
                 async for rows in self._refiltered(
                     error, self.scan(start, end, reverse=reverse), program, left
                 ):
-                    if mode == 2:
-                        await self.lock([key for key, _ in rows])
+                    if mode == EXCLUSIVE:
+                        keys = [key for key, _ in rows]
+                        await self.lock(_with_ties(keys) if lock is Lock.UPDATE else keys)
                     yield rows
                 return
             if isinstance(response, api.Moved):
@@ -645,14 +726,7 @@ class Transaction(Reads):
             if not isinstance(response, api.Rows):
                 raise self.lost(response)
             covered = (response.resume or low, high) if reverse else (low, response.resume or high)
-            if mode == 2:  # of the same entry as the span, and lost only with it (K1)
-                self._exclusive.update(dict.fromkeys([key for key, _ in response.rows]))
-            if response.passed:
-                self._pass(descriptor, response, covered, program)
-            else:
-                self._remember(descriptor, response.token, [covered])
-            if response.newest > self.newest:
-                self.newest = response.newest
+            self._remember_page(descriptor, response, covered, request)
             start, end = advance(start, end, low, high, response.resume, reverse)
             rows = response.rows
             if overlay:
@@ -661,6 +735,8 @@ class Transaction(Reads):
                 rows = rows[:left]
                 left -= len(rows)
             if rows:
+                if lock is Lock.UPDATE:
+                    await self.lock([tie_of(key) for key, _ in rows])
                 yield rows
             if limit and left <= 0:
                 return
@@ -672,9 +748,20 @@ class Transaction(Reads):
             return False
         return len(self.passed) < passing.PAGES_MAX
 
-    def _pass(self, descriptor: RangeDescriptor, page: api.Rows, covered: KeyValue, program: bytes) -> None:
-        """Only the rows of this page are locked."""
-        self.passed.append(passing.PassedPage(*covered, program, frozenset(key for key, _ in page.rows)))
+    def _remember_page(
+        self, descriptor: RangeDescriptor, page: api.Rows, covered: KeyValue, request: api.Scan
+    ) -> None:
+        """Record what a scan has locked. Of a page that was passed, that is only the rows."""
+        self.follow(page.newest)
+        if request.mode == EXCLUSIVE:  # of the same entry as the span, and lost only with it (K1)
+            self._note([key for key, _ in page.rows], EXCLUSIVE)
+        if not page.passed:
+            self._remember(descriptor, page.token, [covered])
+            self._note([covered], SHARED)
+            return
+        self.passed.append(
+            passing.PassedPage(*covered, request.program, frozenset(key for key, _ in page.rows))
+        )
         if page.rows:
             self._remember(descriptor, page.token, [(key, None) for key, _ in page.rows])
         else:  # the leaseholder has opened an entry for it all the same
@@ -873,8 +960,8 @@ class Transaction(Reads):
 class Glance(SnapshotReads):
     """The present, with a transaction's own writes over it, and without a lock: what is seen may change at any time."""
 
-    def __init__(self, gateway: Gateway, txn: Transaction) -> None:
-        super().__init__(gateway, None)
+    def __init__(self, gateway: Gateway, txn: Transaction, at: Timestamp | None = None) -> None:
+        super().__init__(gateway, at)
         self._txn = txn
 
     def _fix(self) -> Timestamp:

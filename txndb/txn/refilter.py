@@ -17,8 +17,8 @@ from txndb.txn.api import KeyValue, Predicate
 
 
 def may_be_the_programs(error: TxndbError) -> bool:
-    """An error of data, or of a name."""
-    return error.code[:2] in ("22", "42")
+    """Whether an expression can fail in this way. The error then tells something about a row (rule K8)."""
+    return error.code[:2] in ("0A", "22", "23", "42", "54")
 
 
 async def refiltered(

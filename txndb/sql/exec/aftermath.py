@@ -12,6 +12,7 @@ from functools import partial
 from itertools import groupby
 
 from txndb.encoding.keys import prefix_end
+from txndb.errors import SqlError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.families import parents_of, reshaper
 from txndb.sql.exec.context import Changed, ExecContext
@@ -83,8 +84,29 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
             x.deferred.waiting.append(Waiting(reference.desc.id, codec.table.id, keys))
         else:
             at_once.append(reference)
-    if at_once:
+    if not at_once:
+        return
+    try:
         await check_children(at_once, old, new, x)
+    except SqlError as error:
+        if error.code != "23503":
+            raise
+        await check_children(at_once, *_as_they_are_now(codec, old, new, x), x)
+
+
+def _as_they_are_now(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> tuple[Rows, Rows]:
+    """`old` and `new` after the later changes of the statement: a cascade or a trigger may have mended a row."""
+    rows = {codec.key_of(row): (at, row) for at, row in enumerate(new)}
+    queue = x.changed or []
+    later = queue[next((at + 1 for at, change in enumerate(queue) if change.new is new), len(queue)) :]
+    for change in later:
+        if change.table.id == codec.table.id:
+            gone = [rows.pop(codec.key_of(row), None) for row in change.old]
+            rows.update(
+                (codec.key_of(row), (was[0], row)) for was, row in zip(gone, change.new, strict=False) if was
+            )
+    left = sorted(rows.values(), key=lambda one: one[0])
+    return [old[at] for at, _ in left] if old else [], [row for _, row in left]
 
 
 async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Rows, x: ExecContext) -> None:

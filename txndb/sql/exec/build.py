@@ -32,6 +32,7 @@ from txndb.sql.exec.operators.distinct import Distinct
 from txndb.sql.exec.operators.functionrows import function_rows, one_by_one
 from txndb.sql.exec.operators.join import HashJoin, LoopJoin
 from txndb.sql.exec.operators.recursion import Recursive, WorkingTable
+from txndb.sql.exec.operators.rowlocks import LockingScan, ScanLocking
 from txndb.sql.exec.operators.scan import BoundsCode, LookupJoin, PointScan, SpanScan, VirtualScan
 from txndb.sql.exec.operators.search import InvertedScan
 from txndb.sql.exec.operators.sort import Order, Sort
@@ -44,7 +45,6 @@ from txndb.sql.plan.expr import OUTER_PARAM, Bound, Col, Const, columns_of, is_v
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.types import group_key, sort_key
 from txndb.sql.types.core import BOOL
-from txndb.txn.api import Lock
 
 
 class Builder:
@@ -83,21 +83,27 @@ class Builder:
 
     # --- leaves
 
-    def _lock(self, node: ph.IndexScan) -> Lock:
-        self._locking += bool(node.lock)
-        return Lock(node.lock)
+    def _row_locking(self, node: ph.IndexScan) -> ScanLocking | None:
+        """Count a scan that locks its rows, and return how a locking clause changes its view, if it does."""
+        self._locking += bool(node.lock) and node.wait_policy != "NOWAIT"
+        locking = ScanLocking(self.catalog, node) if node.wait_policy else None
+        return locking if locking is not None and locking.is_needed else None
 
     def _scan(self, node: ph.IndexScan) -> ops.Operator:
+        locking, scan = self._row_locking(node), self._read(node)
+        return scan if locking is None else LockingScan(scan, locking)
+
+    def _read(self, node: ph.IndexScan) -> ops.Operator:
         table = table_codec(self.catalog, node.table)
         if node.search is not None:
-            whole = self._scan(msgspec.structs.replace(node, search=None))
+            whole = self._read(msgspec.structs.replace(node, search=None))
             value, test = (
                 row_tuple(self.gen(), (node.search.value,)),
                 batch_filter(self.gen(node), node.filters),
             )
-            return InvertedScan(table, node.search, value, test, Lock(node.lock), whole)
+            return InvertedScan(table, node.search, value, test, node.lock, whole)
         index = table.index_codec(node.index.id)
-        lock = self._lock(node)
+        lock = node.lock
         bounds = self.bounds(table, node, self.gen())
         if node.point and index.primary:
             keep = batch_filter(self.gen(node), node.filters) if node.filters else None
@@ -301,10 +307,10 @@ class Builder:
     def _claimed(self, node: ph.ClaimedRows) -> ops.Operator:
         wanted = row_tuple(self.gen(), node.limit) if node.limit else None
         targets = [
-            Target(self.catalog, table, [node.layout[column.id] for column in columns])
-            for table, columns in node.targets
+            Target(self.catalog, target, [node.layout[column.id] for column in target.key])
+            for target in node.targets
         ]
-        return Claims(self.build(node.input), targets, nowait=node.nowait, wanted=wanted)
+        return Claims(self.build(node.input), targets, wanted=wanted)
 
     def _recursive(self, node: ph.RecursiveRows) -> ops.Operator:
         columns = {slot: column for column, slot in node.layout.items()}
@@ -365,7 +371,8 @@ class Builder:
             inner_width=inner.width,
             condition=self._condition(node, node.conditions),
             volatile=any(map(is_volatile, node.conditions)),
-            lock=self._lock(inner),
+            lock=inner.lock,
+            locking=self._row_locking(inner),
         )
 
 

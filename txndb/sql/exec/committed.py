@@ -8,15 +8,17 @@ keys are checked under locks at every level.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 from txndb.errors import InternalError
+from txndb.ranges.lockitems import tie_of
 from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
 from txndb.sql.exec.frozen import Frozen
 from txndb.sql.exec.operators.base import Operator, Rows
 from txndb.txn.api import KeyValue, Lock, Txn
 
 KeysOf = Callable[[Rows], list[bytes]]
+_STRONGEST_FIRST: Final = sorted(Lock, reverse=True)[:-1]
 
 
 class StatementView:
@@ -67,7 +69,7 @@ class StatementView:
         that it gives are locked."""
         txn, outer = self.txn, self._wanted
         mark = txn.savepoint()
-        held: dict[Lock, set[bytes]] = {Lock.EXCLUSIVE: set(), Lock.SHARED: set()}
+        held: dict[Lock, set[bytes]] = {lock: set() for lock in _STRONGEST_FIRST}
         try:
             while True:
                 wanted = self._wanted = {lock: {} for lock in held}
@@ -77,7 +79,7 @@ class StatementView:
                     for keys in _pages(rows, keys_of) if keys_of and seen else _pages(list(seen), list):
                         keys = [key for key in keys if key not in held[lock]]
                         # By their values: where a clock is wrong, a timestamp may not tell (rule T5).
-                        same &= await txn.get(keys, lock) == list(map(seen.get, keys))
+                        same &= await self._locked(keys, lock) == list(map(seen.get, keys))
                         held[lock].update(keys)
                 if same and txn.newest_locked <= (self._glance.timestamp or 0):
                     return rows
@@ -85,6 +87,13 @@ class StatementView:
                 self._glance = txn.glance(at_once=True)
         finally:
             self._wanted = outer
+
+    async def _locked(self, keys: list[bytes], lock: Lock) -> list[bytes | None]:
+        """Lock rows, and return their newest values."""
+        if lock is not Lock.KEY_SHARE:
+            return await self.txn.get(keys, lock)
+        await self.txn.get([tie_of(key) for key in keys], Lock.SHARED)
+        return await self.txn.glance(at_once=True).get(keys)
 
 
 def _pages(items: list[Any], keys_of: Callable[[list[Any]], list[bytes]]) -> Iterator[list[bytes]]:

@@ -115,6 +115,7 @@ class ExecContext:
         "refill",
         "shared",
         "txn",
+        "unlocked",
         "view",
         "work",
         "working",
@@ -145,6 +146,8 @@ class ExecContext:
         """Rows of common tables, by number."""
         self.working: dict[int, list[Any]] = {}
         """The last round's rows of recursive ones."""
+        self.unlocked: ReadView | None = None
+        """The view from which the nearest `Claims` operator reads its targets."""
         self.held = 0
         self.work = Work()
         self.changed: list[Changed] | None = None
@@ -193,6 +196,7 @@ class ExecContext:
         inner.changed = self.changed
         inner.deferred = self.deferred
         inner.work = self.work
+        inner.unlocked = self.unlocked
         return inner
 
     async def call(self, fn: Callable[[Any, Sequence[Any], Any], Any], rows: Any) -> Any:

@@ -1,9 +1,10 @@
 """Foreign keys at work.
 
-Beside the key of each row that is referred to lies another, its *tie*, at which there is never anything. Who adds a
-child locks the tie shared, and then looks whether the parent is there, without a lock: the parent may change, but not
-go. Who takes a parent away, or changes its key, locks the tie exclusively, and then looks for children: through an
-index whose first columns are the foreign key's, or in the whole table. The span looked through stays as it was found.
+A transaction that adds a child locks the *tie* of the parent's key shared (`lockitems.tie_of`), and then looks without
+a lock whether the parent is there: the parent may change, but it cannot go. A missing parent is a read like any other
+at SERIALIZABLE (rule K8), so its key is locked and read again. A transaction that deletes a parent, or changes its key,
+locks the tie exclusively, and then looks for children: through an index whose first columns are the foreign key's, or
+in the whole table. The span looked through stays as it was found.
 
 Invariants:
 1. Values are compared as keys are: both sides are encoded as the parent's index encodes them.
@@ -19,6 +20,7 @@ import msgspec
 
 from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, SqlError, sql_error
+from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ForeignKeyDesc, SchemaDesc, TableDesc
 from txndb.sql.catalog.families import children_of, reshaper
@@ -47,7 +49,6 @@ from txndb.sql.types.ordering import key_form
 from txndb.txn.api import Lock, Txn
 
 KEYS_AT_ONCE: Final = 2048
-_TIE: Final = b"\x00"
 FILTERED_KEYS_MAX: Final = 1024
 Filter = Callable[[Sequence[Any], Any], bytes]
 Setter = Update | ChangeRowByRow | FamilyChangeSingly
@@ -78,10 +79,7 @@ class Reference:
             for ours, theirs in zip(self.columns, self.key.columns, strict=True)
         ]
         self._alike = not any(self._convert)
-        pads = [
-            self.child.types[ours].oid == 1042 or theirs  # type: ignore[union-attr]
-            for ours, theirs in zip(self.columns, self.key.pads, strict=True)
-        ]
+        pads = [p in self.child.pads or padded for p, padded in zip(self.columns, self.key.pads, strict=True)]
         self._encode = keys_encoder(
             self.key.kinds,
             self.key.descending,
@@ -90,7 +88,12 @@ class Reference:
             padded=pads,
             forms=self.key.forms,
         )
-        self._path, self._depth = self._best_path()
+        ours = [_equality(self.child, p) for p in self.columns]
+        theirs = [_equality(self.parent, p) for p in self.key.columns]
+        self._same_equality = ours == theirs
+        """Whether the child's columns take just those values to be equal that the parent's do."""
+        findable = all(own == other or not other for own, other in zip(ours, theirs, strict=True))
+        self._path, self._depth = self._best_path() if self._alike and findable else (None, 0)
         self._setters: dict[tuple[str, ...], Setter] = {}
         self._filters: dict[int, Filter | None] = {}
         """What finds rows of the child by the first column of the foreign key, by the number of values."""
@@ -98,7 +101,7 @@ class Reference:
     def _best_path(self) -> tuple[IndexCodec | None, int]:
         """The child's index to find rows by their foreign key, and how many of its columns are given."""
         best: tuple[IndexCodec | None, int] = (None, 0)
-        for index in (self.child.primary, *self.child.secondary) if self._alike else ():
+        for index in (self.child.primary, *self.child.secondary):
             if index.where >= 0 or not index.index.valid:
                 continue
             depth = 0
@@ -200,13 +203,13 @@ class Reference:
                 whole = [i for i in whole if any(old[i][p] is not new[i][p] for p in columns)]
             for i, key in zip(whole, self.key.unique_keys([old[i] for i in whole]), strict=True):
                 if new:
-                    if None not in [new[i][p] for p in columns] and self.key.unique_key(new[i]) == key:
+                    if self._keeps_key(old[i], new[i], key):
                         continue
                     successor[key] = new[i]
                 gone[key] = old[i]
         if not gone:
             return
-        ties = [key + _TIE for key in gone]
+        ties = [tie_of(key) for key in gone]
         await txn_of(x).lock(ties)
         for tie in ties:  # so that whoever locks it next looks no earlier, whatever the clocks say (T5)
             txn_of(x).delete(tie)
@@ -229,6 +232,17 @@ class Reference:
             await self._follow(gone, successor, x)
         else:
             await self._set(gone, x, "NULL" if action == "n" else "DEFAULT", deleted=not new)
+
+    def _keeps_key(self, old: Row, new: Row, key: bytes) -> bool:
+        """Whether a changed parent has its key yet, and spelled as before: 'Bob' for a CITEXT 'bob' is passed on."""
+        columns = self.key.columns
+        if None in [new[p] for p in columns] or self.key.unique_key(new) != key:
+            return False
+        return all(
+            value_text(self.parent, p, old[p]) == value_text(self.parent, p, new[p])
+            for p in columns
+            if old[p] is not new[p]
+        )
 
     async def check_gone(self, gone: Gone, x: ExecContext, *, restrict: bool = False) -> None:
         """23503 if a row refers to one of the keys, unless another row has taken it."""
@@ -271,7 +285,7 @@ class Reference:
                 if rows := self._that_refer(rows, gone):
                     yield rows
             return
-        limit = 1 if one and self._depth == len(self.columns) else 0
+        limit = 1 if one and self._same_equality and self._depth == len(self.columns) else 0
         for prefix in dict.fromkeys(prefixes):
             found = []
             async for batch in txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED, limit=limit):
@@ -296,7 +310,8 @@ class Reference:
         """A filter for where the rows are, when all are read: those with one of the first column's values."""
         position = self.columns[0]
         type_ = self.child.types[position]
-        if not self._alike or type_ is None or key_form(type_) or len(gone) > FILTERED_KEYS_MAX:
+        is_plain = not _equality(self.child, position) and not _equality(self.parent, self._partner[position])
+        if not self._alike or type_ is None or not is_plain or len(gone) > FILTERED_KEYS_MAX:
             return b""
         values = list({row[self._partner[position]] for row in gone.values()})
         count = 1 << (len(values) - 1).bit_length()
@@ -418,6 +433,12 @@ def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
     return child.oid == parent.oid or (same_kind and plain and child.category in "NS")
 
 
+def _equality(codec: TableCodec, position: int) -> int:
+    """The oid of a column's type if its keys ignore differences, such as trailing spaces or case. Otherwise 0."""
+    type_ = cast(types.SqlType, codec.types[position])
+    return type_.oid if position in codec.pads or key_form(type_) else 0
+
+
 def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Any], Any] | None:
     """From the child's values to the parent's, where they are not the same."""
     if are_alike(child, parent):
@@ -454,12 +475,16 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
 
 async def _tied(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
     """What is at the parents' keys, which stay there as long as the transaction lasts."""
-    await txn.get([key + _TIE for key in keys], Lock.SHARED)
+    await txn.get([tie_of(key) for key in keys], Lock.SHARED)
     now = txn.glance()
     found = await now.get(places)
     if now.timestamp is not None:
         txn.follow(now.timestamp)
-    return found
+    missing = [place for place, value in zip(places, found, strict=True) if value is None]
+    if not missing or txn.patient:
+        return found
+    again = dict(zip(missing, await txn.get(missing, Lock.SHARED), strict=True))
+    return [again.get(place, value) for place, value in zip(places, found, strict=True)]
 
 
 async def check_children(

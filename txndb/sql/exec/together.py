@@ -20,7 +20,8 @@ class Waiting:
 
     def __init__(self, txn: Txn) -> None:
         self._txn = txn
-        self.glance, self.claim = txn.glance, txn.claim
+        self.glance, self.claim, self.lock = txn.glance, txn.claim, txn.lock
+        self.patient, self.without_waiting = txn.patient, txn.without_waiting
         self._log: list[tuple[bytes, bytes | None]] = []
         self._written: dict[bytes, bytes | None] = {}
 

@@ -20,6 +20,7 @@ from typing import Any
 
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
+from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.exec.codegen import Batch, Codegen, Row
@@ -283,6 +284,8 @@ class RowWriter:
     async def delete(self, rows: Rows, x: ExecContext) -> None:
         """Rows with their index entries."""
         txn = txn_of(x)
+        async for piece in in_turns(len(rows)):
+            await txn.lock([tie_of(self.codec.key_of(rows[i])) for i in piece])
         async for piece in in_turns(len(rows), _at_once(self.codec)):
             for i in piece:
                 delete_row(self.codec, txn, rows[i])
@@ -440,6 +443,8 @@ async def _check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows, moved:
                 if had != key:
                     wanted = key if index.is_alone(after) else None
                     steps.append((had, wanted, i, index))
+    # As in PostgreSQL, a change of any key that a foreign key could refer to conflicts with FOR KEY SHARE.
+    await txn.lock([tie_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0])
     keys = [wanted for _, wanted, _, _ in steps if wanted is not None]
     if not keys:
         return

@@ -389,4 +389,5 @@ def _build(scan: Scan, path: _Path) -> IndexScan:
         covering=path.covering,
         reverse=path.reverse,
         lock=scan.lock,
+        wait_policy=scan.wait_policy,
     )

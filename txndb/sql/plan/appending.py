@@ -47,6 +47,7 @@ def _member(scan: Scan, member: Scan, wanted: Wanted, limited: bool) -> Physical
         filters=tuple(f for f in scan.filters if f not in later),
         needed=None if stored.id in needed else frozenset(needed - {oid.id}),
         lock=scan.lock,
+        wait_policy=scan.wait_policy,
         expressions=tuple((col, fold(expr)) for col, expr in member.expressions),
     )
     below = choose_path(member, wanted, limited=limited)

@@ -45,6 +45,7 @@ from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.subscripts import with_part
 from txndb.sql.plan.targets import ChangeTarget
 from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, row_type, type_by_oid
+from txndb.txn.api import Lock
 
 
 class Conflict(msgspec.Struct, frozen=True):
@@ -439,7 +440,7 @@ class DmlBinder:
         """DELETE."""
         table = self.aim(node.table, node.with_, "DELETE")
         alias = node.alias or node.table.name
-        scan = self.target.rows(alias)
+        scan = self.target.rows(alias, Lock.UPDATE)
         plan, scope = self._where(scan, alias, node.using, node.where)
         returning, names = self._returning(node.returning, scope)
         use_children(self.st.catalog, table)

@@ -6,13 +6,12 @@ that are not output columns travel as extra columns of the projection and are cu
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.bridge import yield_point
-from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder, row_fields, sort_item, start_of, target_places
@@ -38,23 +37,21 @@ from txndb.sql.plan.fields import all_fields
 from txndb.sql.plan.grouping import group
 from txndb.sql.plan.groupingsets import grouping_sets, keys_of
 from txndb.sql.plan.inline import inlined
+from txndb.sql.plan.locking import bind_locking
 from txndb.sql.plan.logical import (
-    Apply,
     ClaimRows,
     Distinct,
     Filter,
-    Join,
     Limit,
+    LockTarget,
     Logical,
     Project,
-    Scan,
     Sort,
     SortItem,
     ValuesRows,
     Window,
     set_operation,
 )
-from txndb.sql.plan.policies import lockable
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.sets import add_sets, contains_set
 from txndb.sql.plan.subqueries import Beforehand, columns_read
@@ -335,9 +332,7 @@ class SelectBinder:
         self.query = query
         self.select = select
         self.scope = scope
-        self.claims: tuple[tuple[TableDesc, tuple[Col, ...]], ...] = ()
-        """With NOWAIT or SKIP LOCKED: the tables whose rows are locked, and their keys."""
-        self.nowait = False
+        self.claims: tuple[LockTarget, ...] = ()
         self.exprs = queries.exprs(scope, "", aggregates=True)
         self.exprs.windows = named_windows(select.windows)
         self.exprs.sets_allowed = True
@@ -356,7 +351,7 @@ class SelectBinder:
         if self.query.locking:
             if select.distinct:
                 self._must_not_lock("DISTINCT clause")
-            plan = self._lock(plan)
+            plan, self.claims = bind_locking(self.queries, self.query.locking, plan, self.scope)
         targets = self._targets()
         if select.distinct and not select.distinct_on:
             for target in targets:
@@ -470,39 +465,6 @@ class SelectBinder:
 
         return plan, lowered, [transform(expr, replace) for expr in exprs]
 
-    def _lock(self, plan: Logical) -> Logical:
-        scans: set[int] = set()
-        for locking in self.query.locking:
-            if not locking.of:
-                scans.update(_scans_in(plan))
-            for name in locking.of:
-                if not self.scope.has_table(name.name):
-                    raise sql_error(
-                        "42P01",
-                        f'relation "{name}" in FOR {locking.strength} clause not found in FROM clause',
-                        position=name.pos,
-                    )
-                scans.update(_scans_in(self.scope.plans[name.name]))
-        exclusive = any("UPDATE" in item.strength for item in self.query.locking)
-
-        waits = {locking.wait for locking in self.query.locking}
-        if waits != {"BLOCK"}:
-            self.nowait = "NOWAIT" in waits
-            self.claims = tuple(_claims(plan, scans))
-            keys = [column for _, columns in self.claims for column in columns]
-            plan = _with_keys(plan, keys)
-            if not set(keys) <= set(plan.columns):
-                raise sql_error("0A000", "rows that are grouped or combined cannot be locked")
-
-        def lock(node: Logical) -> Logical:
-            if isinstance(node, Scan) and node.columns[0].id in scans:
-                if waits == {"BLOCK"}:
-                    node = msgspec.structs.replace(node, lock=2 if exclusive else 1)
-                return lockable(self.queries, node)
-            return node.with_inputs(tuple(map(lock, node.inputs())))
-
-        return lock(plan)
-
     def _targets(self) -> list[_Target]:
         targets: list[_Target] = []
         for target in self.select.targets:
@@ -615,7 +577,7 @@ class SelectBinder:
                 places.append(expr)
                 cols.append(expr if isinstance(expr, Col) else self.st.new_col(expr.type, "sort"))
             keys.append(SortItem(cols[at], item.descending, item.nulls_first))
-        for column in [column for _, columns in self.claims for column in columns]:
+        for column in [column for target in self.claims for column in target.key]:
             if column not in cols:
                 exprs.append(column)
                 cols.append(column)
@@ -632,7 +594,7 @@ class SelectBinder:
         if keys:
             plan = Sort(plan.columns, plan, tuple(keys))
         if self.claims:
-            plan = ClaimRows(plan.columns, plan, self.claims, self.nowait)
+            plan = ClaimRows(plan.columns, plan, self.claims)
         if self.query.with_ties:
             plan = self.queries.with_ties(self.query, plan, keys, self.scope)
         if late:
@@ -683,49 +645,6 @@ class SelectBinder:
                 position=self.select.distinct_on[0].pos,
             )
         return tuple(on)
-
-
-def _claims(plan: Logical, scans: set[int]) -> Iterator[tuple[TableDesc, tuple[Col, ...]]]:
-    """The stored tables of a FROM clause, each with its primary key's columns."""
-    if isinstance(plan, Scan):
-        if plan.columns[0].id in scans:
-            columns = dict(zip((c.position for c in plan.table.columns), plan.columns, strict=True))
-            key = tuple(columns[position] for position in plan.table.primary.columns)
-            yield plan.table, key if plan.members is None else plan.columns[-2:]
-        return
-    if isinstance(plan, Join) and plan.kind != "INNER":
-        inner = {"LEFT": (plan.left,), "RIGHT": (plan.right,)}.get(plan.kind, ())
-        if len(list(_claims_below(plan, scans))) > len([c for part in inner for c in _claims(part, scans)]):
-            raise sql_error("0A000", "FOR UPDATE cannot be applied to the nullable side of an outer join")
-        plan = inner[0] if inner else plan
-        yield from _claims(plan, scans) if inner else ()
-        return
-    yield from _claims_below(plan, scans)
-
-
-def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
-    """Views and subqueries hand on these columns too."""
-    if isinstance(plan, Distinct):
-        return plan
-    plan = plan.with_inputs(tuple(_with_keys(one, keys) for one in plan.inputs()))
-    if not isinstance(plan, Project):
-        return plan
-    more = tuple(key for key in keys if key in plan.input.columns and key not in plan.columns)
-    return Project((*plan.columns, *more), plan.input, (*plan.exprs, *more))
-
-
-def _claims_below(plan: Logical, scans: set[int]) -> Iterator[tuple[TableDesc, tuple[Col, ...]]]:
-    for child in plan.inputs():
-        yield from _claims(child, scans)
-
-
-def _scans_in(plan: Logical) -> Iterator[int]:
-    """Those that a locking clause reaches, by their first columns: a subquery in an expression is only read."""
-    if isinstance(plan, Scan):
-        yield plan.columns[0].id
-    in_expression = isinstance(plan, Apply) and not plan.kind.startswith("lateral")
-    for child in plan.inputs()[: 1 if in_expression else None]:
-        yield from _scans_in(child)
 
 
 def _volatile_outputs(cols: list[Col], exprs: list[Bound], compared: list[Bound]) -> set[int]:

@@ -138,7 +138,6 @@ def _shared_or_repeated(node: lo.Logical, want: Want) -> Physical:
                 fixed=rows.fixed,
                 input=rows,
                 targets=node.targets,
-                nowait=node.nowait,
             )
         case lo.Recursive():
             base, step = (

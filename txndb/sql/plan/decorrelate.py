@@ -41,7 +41,7 @@ def _free(node: lo.Logical, outer: dict[int, Col], pairs: list[Pair]) -> lo.Logi
         case lo.Scan():
             before = len(pairs)
             kept = _split(node.filters, outer, pairs)
-            if kept is None or node.lock:
+            if kept is None or node.lock or node.wait_policy:
                 return None
             needed = node.needed
             if needed is not None:

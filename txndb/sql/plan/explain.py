@@ -33,6 +33,7 @@ from txndb.sql.plan.expr import (
     transform,
 )
 from txndb.sql.types import format_text
+from txndb.txn.api import Lock
 
 
 def expr_text(expr: Bound) -> str:
@@ -186,7 +187,7 @@ def _describe(node: ph.Physical) -> tuple[str, list[str]]:
             details = [f"Group Key: {_list(node.keys)}"] if node.keys else []
             return name, [*details, *([f"Output: {_list(node.aggregates)}"] if node.aggregates else [])]
         case ph.ClaimedRows():
-            return "Lock Rows", ["No Wait" if node.nowait else "Skip Locked"]
+            return "Lock Rows", sorted({"No Wait" if one.nowait else "Skip Locked" for one in node.targets})
         case ph.WindowRows():
             return "Window", [f"Output: {_list(node.calls)}"]
         case ph.SortRows():
@@ -276,5 +277,5 @@ def _scan(node: ph.IndexScan) -> tuple[str, list[str]]:
     if node.limit:
         details.append(f"Limit: {' + '.join(map(expr_text, node.limit))}")
     if node.lock:
-        details.append(f"Lock: {'EXCLUSIVE' if node.lock == 2 else 'SHARED'}")
+        details.append(f"Lock: {'EXCLUSIVE' if node.lock >= Lock.EXCLUSIVE else 'SHARED'}")
     return f"{how} on {where}", details

@@ -6,7 +6,7 @@ Every operator states its output columns in order. A column keeps its id from wh
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -15,6 +15,7 @@ from txndb.sql.catalog.bounds import Division
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.plan.expr import Aggregate, Bound, Col, WindowCall, is_volatile
+from txndb.txn.api import Lock
 
 JoinKind = Literal["INNER", "LEFT", "RIGHT", "FULL"]
 SetOperator = Literal["UNION", "INTERSECT", "EXCEPT"]
@@ -50,8 +51,10 @@ class Scan(Logical, frozen=True, eq=False):
     filters: tuple[Bound, ...] = ()
     needed: frozenset[int] | None = None
     """Ids of the columns anything above reads; None: all."""
-    lock: int = 0
-    """0 as the view locks, 2 for the rows chosen by FOR UPDATE, UPDATE, DELETE."""
+    lock: Lock = Lock.NONE
+    """How the rows that it chooses are locked, beyond what any read of the transaction locks."""
+    wait_policy: str = ""
+    """BLOCK, NOWAIT or SKIP LOCKED if a locking clause names the table. With SKIP LOCKED the scan locks nothing."""
     expressions: tuple[tuple[Col, Bound], ...] = ()
     """What the hidden columns of indexes hold: expressions, and the conditions of partial ones."""
     members: tuple[Scan, ...] | None = None
@@ -285,19 +288,26 @@ class Shared(Logical, frozen=True, eq=False):
         return Shared(self.columns, inputs[0], self.number)
 
 
+class LockTarget(NamedTuple):
+    """A table that a locking clause with NOWAIT or SKIP LOCKED names."""
+
+    table: TableDesc
+    key: tuple[Col, ...]
+    lock: Lock
+    nowait: bool
+
+
 class ClaimRows(Logical, frozen=True, eq=False):
-    """Rows that nobody else has locked, locked one after another as they are asked for. `targets`: the tables, with the
-    columns of their primary keys. With `nowait` a row that somebody has is an error."""
+    """The input's rows that no other transaction has locked. They are locked one after another as they are needed."""
 
     input: Logical
-    targets: tuple[tuple[TableDesc, tuple[Col, ...]], ...]
-    nowait: bool
+    targets: tuple[LockTarget, ...]
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.input,)
 
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
-        return ClaimRows(inputs[0].columns, inputs[0], self.targets, self.nowait)
+        return ClaimRows(inputs[0].columns, inputs[0], self.targets)
 
 
 class Recursive(Logical, frozen=True, eq=False):

@@ -13,7 +13,8 @@ import msgspec
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.plan.expr import Aggregate, Bound, Col, WindowCall
-from txndb.sql.plan.logical import ApplyKind, JoinKind, Level, SortItem
+from txndb.sql.plan.logical import ApplyKind, JoinKind, Level, LockTarget, SortItem
+from txndb.txn.api import Lock
 
 
 class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -82,7 +83,8 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     reverse: bool = False
     limit: tuple[Bound, ...] = ()
     """At most their sum of rows that pass is wanted; (): all."""
-    lock: int = 0
+    lock: Lock = Lock.NONE
+    wait_policy: str = ""
     search: Search | None = None
     """Of a scan of the whole table: where to find the rows that may pass, instead."""
     wants_constants: bool = False
@@ -284,8 +286,7 @@ class ClaimedRows(Physical, frozen=True, eq=False, kw_only=True):
     """See `logical.ClaimRows`; `limit`: at most their sum of rows is wanted."""
 
     input: Physical
-    targets: tuple[tuple[TableDesc, tuple[Col, ...]], ...]
-    nowait: bool
+    targets: tuple[LockTarget, ...]
     limit: tuple[Bound, ...] = ()
 
     def inputs(self) -> tuple[Physical, ...]:

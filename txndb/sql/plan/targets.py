@@ -31,6 +31,7 @@ from txndb.sql.plan.overloads import visible_functions
 from txndb.sql.plan.scope import Scope, ScopeColumn, Statement
 from txndb.sql.plan.views import bind_view, inside_view, query_of_view
 from txndb.sql.types.core import INT4
+from txndb.txn.api import Lock
 
 
 class Seen(NamedTuple):
@@ -174,9 +175,9 @@ class ChangeTarget:
             scope.columns.append(table_oid(self.table, cols, alias))
         return scope
 
-    def rows(self, alias: str) -> Logical:
+    def rows(self, alias: str, lock: Lock = Lock.EXCLUSIVE) -> Logical:
         """Those that UPDATE and DELETE choose from, with a column for each of the table's."""
-        plan: Logical = replace(named_scan(self._st, self.stored, alias, only=self._only), lock=2)
+        plan: Logical = replace(named_scan(self._st, self.stored, alias, only=self._only), lock=lock)
         if self.instead is not None:
             below = bind_view(self._queries, self.instead)
             plan = Project(plan.columns, below, (*below.columns, Const(INT4, 0)))

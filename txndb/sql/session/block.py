@@ -26,7 +26,7 @@ from txndb.sql.exec.deferred import Deferred
 from txndb.sql.session.advisory.table import Tenure, Within
 from txndb.sql.session.notifications import Wishes
 from txndb.sql.session.services import SqlServices
-from txndb.txn.api import ReadView, Snapshot, Txn
+from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
 
 WEAK_LEVELS = ("read committed", "read uncommitted")
 """The others are served as strict serializability."""
@@ -68,7 +68,7 @@ class SavepointMark:
     ) -> None:
         self.name = name
         self.mark = mark
-        self.locks = block.txn.lock_mark() if block.txn is not None else (0, 0)
+        self.locks = block.txn.lock_mark() if block.txn is not None else LockMark()
         self.catalog = block.catalog
         self.audited = block.audited
         self.garbage = len(block.garbage)

@@ -1,7 +1,10 @@
-"""FOR UPDATE with SKIP LOCKED or NOWAIT: rows are chosen without locks, then locked one by one, as many as are wanted.
+"""SKIP LOCKED and NOWAIT: rows are chosen without locks, then locked one by one, as many as are wanted.
 
 So a worker takes the first free job of a queue, and the others stay free, whatever order the query asks for. A row that
 has changed since it was chosen may not be meant any more: then the query looks again, with what it has locked so far.
+
+Only the scans of the tables that the clause names read without locks (`rowlocks.ScanLocking`). At SERIALIZABLE that is
+allowed for SKIP LOCKED alone (rule K8), so there the scans of a table with NOWAIT lock their rows themselves.
 """
 
 from __future__ import annotations
@@ -9,16 +12,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from txndb.errors import InternalError, sql_error
+from txndb.errors import InternalError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.families import table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.codegen import Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.operators.base import Operator, Rows, check_bound
+from txndb.sql.exec.operators.rowlocks import referenced_ties, row_is_locked
 from txndb.sql.exec.table import table_codec
 from txndb.sql.plan.families import is_stand_in
-from txndb.txn.api import Claim, Txn
+from txndb.sql.plan.logical import LockTarget
+from txndb.txn.api import Claim, Lock, Txn
 
 AT_ONCE: Final = 64
 """Rows that are claimed in one request, where so many are wanted."""
@@ -28,17 +33,32 @@ LOOKS_MAX: Final = 20
 class Target:
     """A table whose rows are locked, and where their keys are in a row."""
 
-    def __init__(self, catalog: Catalog, table: TableDesc, slots: Sequence[int]) -> None:
+    def __init__(self, catalog: Catalog, target: LockTarget, slots: Sequence[int]) -> None:
         self.catalog = catalog.noting(None)
-        self.table = table
+        self.table, self.lock, self.nowait = target.table, target.lock, target.nowait
         self.slots = slots
+
+    async def claim(self, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
+        """Lock the rows that are free. With NOWAIT a row that is not is an error."""
+        keys = self.keys(rows)
+        claims = await txn.claim(keys, self.lock, since)
+        if self.lock is Lock.UPDATE:
+            for at, row in enumerate(rows):
+                if claims[at] is Claim.OWN and (ties := referenced_ties(self.catalog, self._table_of(row))):
+                    (value,) = await txn.get([keys[at]], self.lock)
+                    claims[at] = min([Claim.OWN, *await txn.claim(ties([value]), Lock.EXCLUSIVE, since)])
+        if self.nowait and Claim.TAKEN in claims:
+            raise row_is_locked(self.table)
+        return claims
+
+    def _table_of(self, row: Row) -> TableDesc:
+        return table_of(self.catalog, row[self.slots[0]]) if is_stand_in(self.table) else self.table
 
     def keys(self, rows: Rows) -> list[bytes]:
         """The rows' keys."""
         catalog = self.catalog
         if is_stand_in(self.table):
-            member, stored = self.slots
-            return [table_codec(catalog, table_of(catalog, row[member])).key_of(row[stored]) for row in rows]
+            return [table_codec(catalog, self._table_of(row)).key_of(row[self.slots[1]]) for row in rows]
         key_of = table_codec(catalog, self.table).primary_key_of_values
         return [key_of([row[slot] for slot in self.slots]) for row in rows]
 
@@ -46,59 +66,57 @@ class Target:
 class Claims(Operator):
     """Rows that this transaction has locked."""
 
-    __slots__ = ("input", "nowait", "targets", "wanted")
+    __slots__ = ("input", "targets", "wanted")
 
     def __init__(
         self,
         input_: Operator,
         targets: Sequence[Target],
         *,
-        nowait: bool,
         wanted: Callable[[Any, Sequence[Any], Any], Row] | None,
     ) -> None:
         self.input = input_
         self.targets = targets
-        self.nowait = nowait
         self.wanted = wanted
 
     async def collect(self, x: ExecContext) -> Rows:
         if x.txn is None:
             raise InternalError("rows are locked outside a read-write transaction")
+        targets = [target for target in self.targets if x.txn.patient or not target.nowait]
+        if not targets:
+            return await self.input.collect(x)
         count = None
         if self.wanted is not None:
             bounds = self.wanted((), x.params, x.env)
             count = None if None in bounds else sum(check_bound(value, "LIMIT") or 0 for value in bounds)
         for _ in range(LOOKS_MAX):
-            rows, changed = await self._look(x, x.txn, count)
+            rows, changed = await self._look(x, x.txn, targets, count)
             if not changed or len(rows) == count:
                 break
         return rows
 
-    async def _look(self, x: ExecContext, txn: Txn, count: int | None) -> tuple[Rows, bool]:
+    async def _look(
+        self, x: ExecContext, txn: Txn, targets: list[Target], count: int | None
+    ) -> tuple[Rows, bool]:
         """The rows that are locked now, and whether one of those that were chosen has changed meanwhile."""
-        view = txn.glance()
+        view = txn.glance(at_once=True)
         kept: Rows = []
         changed = False
         if count == 0:
             return kept, changed
-        async for batch in self.input.batches(x.with_view(view)):
+        x = x.with_view(x.view)
+        x.unlocked = view
+        async for batch in self.input.batches(x):
             at = 0
             while at < len(batch):
                 size = AT_ONCE if count is None else min(AT_ONCE, count - len(kept))
                 rows = batch[at : at + size]
                 at += size
-                claims = [await self._claims(txn, target, rows, view.timestamp) for target in self.targets]
-                for row, own in zip(rows, zip(*claims, strict=True), strict=True):
-                    changed = changed or Claim.CHANGED in own
-                    if min(own) is Claim.OWN:
-                        kept.append(row)
+                for target in targets:
+                    claims = await target.claim(txn, rows, view.timestamp)
+                    changed = changed or Claim.CHANGED in claims
+                    rows = [row for row, claim in zip(rows, claims, strict=True) if claim is Claim.OWN]
+                kept += rows
                 if len(kept) == count:
                     return kept, changed
         return kept, changed
-
-    async def _claims(self, txn: Txn, target: Target, rows: Rows, since: Any) -> list[Claim]:
-        claims = await txn.claim(target.keys(rows), since)
-        if self.nowait and Claim.TAKEN in claims:
-            name = target.table.name
-            raise sql_error("55P03", f'could not obtain lock on row in relation "{name}"')
-        return claims

@@ -20,6 +20,7 @@ from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.exec.codegen import Batch, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.operators.base import Operator, Rows, check_bound
+from txndb.sql.exec.operators.rowlocks import ScanLocking
 from txndb.sql.exec.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Bound, Const, Param
 from txndb.sql.plan.physical import Bounds
@@ -324,6 +325,7 @@ class LookupJoin(Operator):
         "kind",
         "left",
         "lock",
+        "locking",
         "lookup",
         "point",
         "table",
@@ -344,7 +346,9 @@ class LookupJoin(Operator):
         condition: Callable[[Row, Sequence[Any], Any], bool] | None,
         volatile: bool,
         lock: Lock,
+        locking: ScanLocking | None,
     ) -> None:
+        self.locking = locking
         self.left = left
         self.table = table
         self.index = index
@@ -358,8 +362,9 @@ class LookupJoin(Operator):
         self.lock = lock
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        reading = x if self.locking is None else self.locking.context(x)
         async for batch in self.left.batches(x):
-            found = await self._inner(x, batch)
+            found = await self._inner(reading, batch)
             out: Rows = []
             padding = (None,) * self.inner_width
             condition, volatile, p, env = self.condition, self.volatile, x.params, x.env

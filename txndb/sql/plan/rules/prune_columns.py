@@ -52,7 +52,7 @@ def _prune(node: Logical, needed: set[int]) -> Logical:
         case Aggregation():
             return node.with_inputs((_prune(node.input, _used((*node.keys, *node.aggregates))),))
         case ClaimRows():
-            keys = {column.id for _, columns in node.targets for column in columns}
+            keys = {column.id for target in node.targets for column in target.key}
             return node.with_inputs((_prune(node.input, needed | keys),))
         case Window():
             return node.with_inputs((_prune(node.input, needed | _used(node.calls)),))

@@ -19,6 +19,11 @@ class OpenQueries:
         self.portals: dict[str, Portal] = {}
         self.cursors: dict[str, Cursor] = {}
 
+    @property
+    def any_unfinished(self) -> bool:
+        """Whether a query can go on. It may have locked rows that it has not returned yet."""
+        return bool(self.cursors) or any(portal.readable for portal in self.portals.values())
+
     def close_portal(self, name: str) -> None:
         """Forget a portal, or a cursor; no error if there is none."""
         cursor = self.cursors.pop(name, None)

@@ -246,7 +246,9 @@ class Nesting:
         """What `work` gives; or its error if that is caught, with all that it did undone. That the transaction is lost
         or the statement cancelled is never caught. Nor is any error once a lock is known to be lost (rule K7); a loss
         that is not known yet fails the commit, as after any read."""
+        block = self.block
         with self.savepoint() as undo:
+            locks = block.savepoints[-1].locks
             try:
                 return work()
             except _CATCHABLE as error:
@@ -255,6 +257,12 @@ class Nesting:
                 self.block.check_lease()
                 self.context.identity.withhold(error)
                 undo()
+                if (
+                    block.reads_committed
+                    and block.txn is not None
+                    and not self.session.queries.any_unfinished
+                ):
+                    wait(block.txn.loosen(locks))
                 return error
 
     @contextmanager

@@ -112,9 +112,7 @@ async def rollback_to(
     settings.values, settings.replaced = dict(mark.settings), dict(mark.local_settings)
     session.transactions.settings_changed()
     await session.queries.drop_after(len(found.savepoints) - 1)
-    # A query that goes on may have locked rows that it has not given out yet.
-    goes_on = session.queries.cursors or any(portal.readable for portal in session.queries.portals.values())
-    if found.txn is not None and not (goes_on and found.reads_committed):
+    if found.txn is not None and not (session.queries.any_unfinished and found.reads_committed):
         await found.txn.loosen(mark.locks)
     return Result("ROLLBACK")
 

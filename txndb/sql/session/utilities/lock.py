@@ -14,7 +14,8 @@ Snapshots never wait. As with any lock, an older transaction may take it away; t
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from contextlib import nullcontext
+from typing import Any
 
 from txndb.encoding.keys import index_prefix, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
@@ -33,7 +34,6 @@ from txndb.txn.api import Txn
 
 _USERS, _MAINTAINER = 0, 1
 """Ids that no index has."""
-_NO_WAIT_US: Final = 1
 
 
 async def lock_tables(
@@ -53,13 +53,9 @@ async def lock_tables(
         raise FeatureNotSupportedError(
             f"LOCK in {node.mode} mode is not supported {where}", position=node.pos
         )
-    wait_us = txn.lock_wait_us
-    txn.lock_wait_us = _NO_WAIT_US if node.nowait else wait_us
-    try:
+    with txn.without_waiting() if node.nowait else nullcontext():
         for table in tables:
             await _lock(txn, table, node.mode)
-    finally:
-        txn.lock_wait_us = wait_us
     return Result("LOCK TABLE")
 
 

@@ -1,0 +1,189 @@
+"""Row locks conflict as PostgreSQL's do, and a serializable transaction locks whatever it learns (rule K8)."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import psycopg
+import pytest
+
+from tests.sql.twosessions import Client, clients
+from txndb.testing.world import SimulatedCluster
+
+COMMITTED, SERIALIZABLE = "BEGIN ISOLATION LEVEL READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE"
+STRENGTHS = ("KEY SHARE", "SHARE", "NO KEY UPDATE", "UPDATE")
+SCHEMA = (
+    "CREATE TABLE plain (k int PRIMARY KEY, u int UNIQUE, v int)",
+    "CREATE TABLE parent (k int PRIMARY KEY, u int UNIQUE, v int)",
+    "CREATE TABLE parts (k int PRIMARY KEY, u int, v int) PARTITION BY RANGE (k)",
+    "CREATE TABLE part PARTITION OF parts DEFAULT",
+    "CREATE TABLE child (k int REFERENCES parent, u int REFERENCES parent (u), p int REFERENCES parts)",
+    "CREATE TABLE notes (k int PRIMARY KEY)",
+    *(f"INSERT INTO {t} SELECT n, n, n FROM generate_series(1, 200) n" for t in ("plain", "parent", "parts")),
+)
+
+
+@pytest.fixture(scope="module")
+def world():
+    with SimulatedCluster() as made:
+        with clients(made, 1) as (client,):
+            client.prepare(*SCHEMA)
+        yield made
+
+
+@pytest.fixture
+def pair(world):
+    with clients(world, 2, 3) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def postgres(postgres_url):
+    with (
+        psycopg.connect(postgres_url, autocommit=True) as one,
+        psycopg.connect(postgres_url, autocommit=True) as two,
+    ):
+        a, b = Client(one), Client(two)
+        a.prepare("CREATE SCHEMA row_locks", "SET search_path = row_locks", *SCHEMA)
+        b.prepare("SET search_path = row_locks")
+        yield a, b
+        a.prepare("DROP SCHEMA row_locks CASCADE")
+
+
+def meet(pair, first: str, second: str, begin: str = COMMITTED, *, second_is_older: bool = False):
+    """The answer to `second` while another transaction has run `first`."""
+    a, b = pair
+    for client in (b, a) if second_is_older else (a, b):
+        client(begin, "SELECT 1")
+    assert not isinstance(a(first), str)
+    answer = b(second)
+    assert a("SELECT count(*) FROM notes") == [0]  # the holder was not wounded
+    a("ROLLBACK")
+    b("ROLLBACK")
+    return answer
+
+
+def locking(table: str, strength: str, wait: str = "") -> str:
+    return f"SELECT k FROM {table} WHERE k = 1 FOR {strength} {wait}"
+
+
+WRITES = (
+    "UPDATE plain SET v = 0 WHERE k = 1",
+    "UPDATE plain SET u = 0 WHERE k = 1",
+    "DELETE FROM plain WHERE v = 1",
+)
+
+
+@pytest.mark.parametrize("wait", ["", "NOWAIT", "SKIP LOCKED"])
+def test_the_four_strengths_conflict_as_in_postgresql(pair, postgres, wait) -> None:
+    held = [*(locking("plain", strength, wait) for strength in STRENGTHS), *WRITES]
+    asked = [*(locking("plain", strength, wait) for strength in STRENGTHS), *(() if wait else WRITES)]
+    for first, second in product(held, asked):
+        assert meet(pair, first, second) == meet(postgres, first, second), (first, second)
+
+
+@pytest.mark.parametrize("wait", ["NOWAIT", "SKIP LOCKED"])
+@pytest.mark.parametrize("second_is_older", [False, True])
+def test_at_serializable_every_read_counts_as_for_share(pair, wait, second_is_older) -> None:
+    held = ["SELECT k FROM plain WHERE k = 1", *(locking("plain", strength) for strength in STRENGTHS)]
+    for first, strength in product(held, STRENGTHS):
+        conflict = "UPDATE" in first or "UPDATE" in strength
+        answer = meet(
+            pair, first, locking("plain", strength, wait), SERIALIZABLE, second_is_older=second_is_older
+        )
+        assert answer == (("55P03" if wait == "NOWAIT" else []) if conflict else [1]), (first, strength)
+
+
+@pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
+@pytest.mark.parametrize(
+    ("table", "column"), [("parent", "k"), ("parent", "u"), ("parts", "p"), ("part", "p")]
+)
+def test_only_for_update_conflicts_with_a_new_child(pair, begin, table, column) -> None:
+    insert = f"INSERT INTO child ({column}) VALUES (1)"
+    for strength, wait in product(STRENGTHS, ("", "NOWAIT", "SKIP LOCKED")):
+        lock, conflict = locking(table, strength, wait), strength == "UPDATE"
+        assert meet(pair, lock, insert, begin) == ("55P03" if conflict else None), lock
+        refused = [] if wait == "SKIP LOCKED" else "55P03"
+        assert meet(pair, insert, lock, begin) == (refused if conflict else [1]), lock
+
+
+def test_each_table_of_a_join_has_the_strength_of_its_own_clause(pair) -> None:
+    both = (
+        "SELECT 1 FROM plain a JOIN parent b USING (k) WHERE k = 1 FOR SHARE OF a FOR UPDATE OF b SKIP LOCKED"
+    )
+    assert meet(pair, both, locking("plain", "SHARE")) == [1]
+    assert meet(pair, both, locking("plain", "UPDATE")) == "55P03"
+    assert meet(pair, both, locking("parent", "KEY SHARE")) == "55P03"
+    assert meet(pair, locking("plain", "UPDATE"), both) == "55P03"  # only `b` may be skipped
+
+
+@pytest.mark.parametrize(
+    ("read", "write"),
+    [
+        ("SELECT k FROM plain WHERE v = 0 FOR UPDATE NOWAIT", "INSERT INTO plain VALUES (0, 0, 0)"),
+        ("SELECT k FROM plain WHERE k = 0 FOR SHARE NOWAIT", "INSERT INTO plain VALUES (0, 0, 0)"),
+        ("SELECT k FROM plain WHERE u = 0 FOR KEY SHARE NOWAIT", "INSERT INTO plain VALUES (0, 0, 0)"),
+        (
+            "SELECT k FROM plain WHERE k NOT IN (TABLE notes) LIMIT 1 FOR UPDATE SKIP LOCKED",
+            "INSERT INTO notes VALUES (1)",
+        ),
+        (
+            "SELECT 1 FROM plain JOIN parent USING (k) WHERE k = 1 FOR UPDATE OF plain SKIP LOCKED",
+            "UPDATE parent SET v = 0 WHERE k = 1",
+        ),
+        (
+            "SELECT 1 FROM plain WHERE k = 1 AND NOT EXISTS (SELECT FROM plain WHERE v = 0) FOR UPDATE SKIP LOCKED",
+            "INSERT INTO plain VALUES (0, 0, 0)",
+        ),
+        (
+            "DO $$ BEGIN INSERT INTO child (k) VALUES (0); EXCEPTION WHEN foreign_key_violation THEN END $$",
+            "INSERT INTO parent VALUES (0, 0, 0)",
+        ),
+        (
+            "DO $$ BEGIN INSERT INTO child (p) VALUES (0); EXCEPTION WHEN foreign_key_violation THEN END $$",
+            "INSERT INTO parts VALUES (0, 0, 0)",
+        ),
+    ],
+)
+def test_what_a_serializable_transaction_has_learned_cannot_change(pair, read, write) -> None:
+    assert meet(pair, read, write, SERIALIZABLE) == "55P03"
+
+
+def test_skip_locked_leaves_the_rest_of_its_table_free(pair) -> None:
+    take = "SELECT k FROM plain ORDER BY v LIMIT 1 FOR UPDATE SKIP LOCKED"
+    assert meet(pair, take, take, SERIALIZABLE) == [2]
+    assert meet(pair, take, "INSERT INTO plain VALUES (0, 0, 0)", SERIALIZABLE) is None
+
+
+@pytest.mark.parametrize(
+    "lock",
+    [
+        "LOCK plain",
+        "LOCK plain IN SHARE MODE",
+        "LOCK plain IN ROW EXCLUSIVE MODE",
+        "SELECT k FROM plain FOR SHARE",
+        "SELECT k FROM plain FOR KEY SHARE",
+        "UPDATE plain SET v = 0 WHERE k > 1",
+        "DELETE FROM plain WHERE k > 1",
+    ],
+)
+def test_rollback_to_frees_the_locks_taken_since_and_no_others(pair, lock) -> None:
+    a, b = pair
+    a(COMMITTED, "SELECT FROM plain WHERE k = 50 FOR SHARE", "SELECT FROM plain WHERE k = 60 FOR UPDATE")
+    assert a("SAVEPOINT s", lock, "ROLLBACK TO s") is None
+    free = "SELECT k FROM plain WHERE k IN (2, 50, 60, 70) ORDER BY k FOR {} SKIP LOCKED"
+    assert b(COMMITTED, free.format("SHARE")) == [2, 50, 70]
+    assert b(free.format("UPDATE")) == [2, 70]
+    assert a("COMMIT") is None
+    b("ROLLBACK")
+    assert a(COMMITTED, "SAVEPOINT s", lock, "ROLLBACK TO s") is None
+    assert b(COMMITTED, "LOCK plain NOWAIT") is None
+
+
+def test_an_exception_block_frees_its_locks_at_read_committed(pair) -> None:
+    block = "DO $$ BEGIN UPDATE plain SET v = 0 WHERE k = 1; RAISE 'no'; EXCEPTION WHEN others THEN END $$"
+    assert meet(pair, block, locking("plain", "UPDATE", "NOWAIT")) == [1]
+
+
+def test_lock_table_nowait_does_not_wound_a_younger_holder(pair) -> None:
+    assert meet(pair, locking("plain", "SHARE"), "LOCK plain NOWAIT", second_is_older=True) == "55P03"

@@ -1,0 +1,45 @@
+"""Sessions on different nodes of a simulated cluster, for tests of what one transaction does to another."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+import psycopg
+
+import txndb
+from txndb.testing.world import SimulatedCluster
+
+
+class Client:
+    """A connection to txndb or PostgreSQL in autocommit mode, on which no statement waits long for a lock."""
+
+    def __init__(self, connection) -> None:
+        self.connection = connection
+        self("SET lock_timeout = '40ms'")
+
+    def __call__(self, *statements: str):
+        """Run the statements. Return the first column of the last one's rows, or the SQLSTATE of the first error."""
+        with self.connection.cursor() as cursor:
+            try:
+                for statement in statements:
+                    cursor.execute(statement)
+            except (txndb.Error, psycopg.Error) as error:
+                return error.sqlstate
+            return [row[0] for row in cursor.fetchall()] if cursor.description else None
+
+    def prepare(self, *statements: str) -> None:
+        """Run statements that must succeed, however long they wait."""
+        assert not isinstance(self("SET lock_timeout = 0", *statements, "SET lock_timeout = '40ms'"), str)
+
+
+@contextmanager
+def clients(world: SimulatedCluster, *nodes: int) -> Iterator[list[Client]]:
+    """A client at each of the nodes."""
+    made = [Client(world.connect(node, autocommit=True)) for node in nodes]
+    try:
+        yield made
+    finally:
+        for client in made:
+            with closing(client.connection):
+                client("ROLLBACK")
