@@ -11,6 +11,7 @@ from txndb.cluster.placement.control import Control
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import InternalTables
 from txndb.cluster.role import NodeRole
+from txndb.cluster.sequencepeers import SequencePeers
 from txndb.cluster.surveyor import Surveyor
 from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
@@ -60,7 +61,9 @@ class SqlNode:
             settings=node.options.settings,
             budget=Budget(node.options.limits, node.body.open_scratch),
             host=node,
+            monotonic_us=time.monotonic_us,
         )
+        self.services.sequences.peers = SequencePeers(node, self.services.sequences)
         self.services.virtual.register_function(follower_function(self.services))
         for table in InternalTables(node, placement.roster).tables():
             self.services.virtual.register(table)

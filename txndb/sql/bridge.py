@@ -1,6 +1,6 @@
 """Waiting in the midst of synchronous code: a compiled expression, the parser or the planner.
 
-Expressions are plain Python functions, and a user's function that they call may read, write and wait for locks. So a
+Expressions are plain Python functions, but nextval(), an advisory lock or a user's function may have to wait. So a
 statement with such calls runs on a greenlet (`bridged`), on which plain code can `wait` for a coroutine: what that
 yields to the event loop is handed to the statement's task, and what the task is resumed with, a cancel too, is handed
 back. Nothing is evaluated twice, no thread or task is added, and other statements pay nothing.
@@ -22,6 +22,7 @@ from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet
 
+from txndb.errors import FeatureNotSupportedError
 from txndb.limits import STATEMENT_TURN_STEPS
 
 T = TypeVar("T")
@@ -47,6 +48,9 @@ def _hand_over(value: Any) -> Any:
 
 def wait(work: Coroutine[Any, Any, T]) -> T:
     """What the coroutine gives; the node's other work goes on meanwhile."""
+    if not is_bridged():
+        work.close()
+        raise FeatureNotSupportedError("functions that may have to wait cannot be used here")
     try:
         yielded = work.send(None)
         while True:

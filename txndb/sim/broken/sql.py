@@ -7,16 +7,17 @@ from typing import Final
 
 from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
+from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.catalog.store import sequence_key
 from txndb.sql.exec.ddl import alter, backfill
 from txndb.sql.exec.ddl.context import DdlContext
-from txndb.sql.exec.sequences import Counter, SequenceCache
+from txndb.sql.exec.sequencecache import Counter, SequenceCache
 from txndb.sql.exec.table import Row, TableCodec
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
-from txndb.txn.api import Txn
-from txndb.txn.run import run
+from txndb.txn.api import Lock, Txn
 
 _run_in = Session._run_in
 
@@ -47,20 +48,13 @@ async def _each_row_unlocked(
         await fn([codec.decode(value) for _, value in batch])
 
 
-async def _advance_unlocked(self: SequenceCache, key: bytes, count: int) -> tuple[int, int]:
+async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDesc, lock: Lock) -> Counter:
     """A counter is read at a snapshot before it is written."""
-
-    async def add(txn: Txn) -> tuple[int, int]:
-        before = Counter.decode(*await self._kv.snapshot().get([key]))
-        txn.put(key, Counter(before.taken + count, before.shift, True).encode(self._kv))
-        await txn.commit()
-        return before.taken, before.shift
-
-    return await run(self._kv, add)
+    return self._counter(sequence, *await self._kv.snapshot().get([sequence_key(sequence.id)]))
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "_run_in", _run_in_any_attempt)],
     "D7": [Variant(module, "each_row", _each_row_unlocked) for module in (backfill, alter)],
-    "sequence-unlocked": [Variant(SequenceCache, "_advance", _advance_unlocked)],
+    "sequence-unlocked": [Variant(SequenceCache, "_locked", _counter_unlocked)],
 }

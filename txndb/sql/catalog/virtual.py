@@ -62,6 +62,8 @@ class SessionInfo(msgspec.Struct):
     """All sessions (`session.others`)."""
     survey: Survey = msgspec.field(default_factory=Survey)
     """What they did when it last asked."""
+    last_values: dict[int, int] = {}
+    """The last value of each sequence that was used, as pg_sequences last read them."""
     progress: IndexProgress | None = None
     """Of its CREATE INDEX CONCURRENTLY."""
     copying: CopyProgress | None = None
@@ -148,6 +150,8 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     oid: int = 0
     of_cluster: bool = False
     """Its rows are made of `SessionInfo.survey`, for which all nodes are asked."""
+    of_sequences: bool = False
+    """Its rows show `SessionInfo.last_values`, for which the counters are read."""
     fetch: Callable[[Catalog], Awaitable[list[tuple[Any, ...]]]] | None = None
     """In place of `rows`, where these have to be waited for."""
 

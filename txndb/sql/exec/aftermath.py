@@ -13,6 +13,7 @@ from itertools import groupby
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError
+from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.families import parents_of, reshaper
 from txndb.sql.exec.context import Changed, ExecContext
@@ -52,7 +53,7 @@ async def _follow(changed: Changed, x: ExecContext) -> None:
                 await _check_unique(codec, index, old, new, x)
     if old and table.referenced_by and (not new or _is_assigned(keyed_columns(table), old, new)):
         for reference in references_to(x.catalog, table):
-            await reference.parents_changed(old, new, x)
+            await bridged(reference.parents_changed(old, new, x))  # SET DEFAULT may call nextval()
     if (
         old
         and table.referenced_above

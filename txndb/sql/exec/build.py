@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -22,6 +23,7 @@ from txndb.sql.exec.codegen import (
 from txndb.sql.exec.committed import Chosen, KeysOf
 from txndb.sql.exec.digests import Groups, can_digest
 from txndb.sql.exec.digests import Rows as AllRows
+from txndb.sql.exec.effects import Effects, SharedOnDemand
 from txndb.sql.exec.operators import base as ops
 from txndb.sql.exec.operators.aggregate import DigestedAggregate, aggregate_operator
 from txndb.sql.exec.operators.append import Append
@@ -40,7 +42,6 @@ from txndb.sql.exec.operators.window import Function, Window
 from txndb.sql.exec.program import make_program
 from txndb.sql.exec.table import TableCodec, table_codec
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.calls import calls_volatile
 from txndb.sql.plan.expr import OUTER_PARAM, Bound, Col, Const, columns_of, is_volatile
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.types import group_key, sort_key
@@ -53,8 +54,7 @@ class Builder:
     def __init__(self, catalog: Catalog, param_count: int) -> None:
         self.catalog = catalog
         self.param_count = param_count
-        self.may_write = False
-        """Whether the plan calls a volatile function of a user's."""
+        self.effects = Effects()
         self._locking = 0
         """How many of the scans built so far lock their rows."""
 
@@ -66,7 +66,18 @@ class Builder:
 
     def build(self, node: ph.Physical) -> ops.Operator:
         """The operator of a physical node."""
+        if self.effects.possible and type(node) in _MAY_STOP_EARLY:
+            build = partial(_BUILDERS[type(node)], self, node)
+            return self.effects.below(build, on_demand=_MAY_STOP_EARLY[type(node)])
         return _BUILDERS[type(node)](self, node)
+
+    def _input(self, node: ph.Physical, exprs: Sequence[Bound]) -> ops.Operator:
+        """The input of an operator that evaluates `exprs` for each row."""
+        return (
+            self.effects.input_of(exprs, partial(self.build, node))
+            if self.effects.possible
+            else self.build(node)
+        )
 
     def root(
         self, node: ph.Physical, target: TableCodec | None = None, keys_of: KeysOf | None = None
@@ -168,7 +179,7 @@ class Builder:
         return ops.Constant(function_rows(parts, args, types, node.ordinality))
 
     def _constant(self, node: ph.ConstantRows) -> ops.Operator:
-        if self.may_write and any(map(calls_volatile, node.exprs)):
+        if self.effects.note(expr for row in node.exprs for expr in row) and len(node.exprs) > 1:
             return ops.Singly(*(ops.Constant(self.constant((row,))) for row in node.exprs))
         return ops.Constant(self.constant(node.exprs))
 
@@ -179,21 +190,17 @@ class Builder:
     # --- rows to rows
 
     def _filter(self, node: ph.FilterRows) -> ops.Operator:
-        below = self.build(node.input)
-        if self.may_write and calls_volatile(node.conditions):
-            below = ops.Singly(below)
+        below = self._input(node.input, node.conditions)
         if _is_gate(node):
             return ops.Gate(below, row_condition(self.gen(), node.conditions))
         return ops.Filter(below, batch_filter(self.gen(node.input), node.conditions))
 
     def _project(self, node: ph.ProjectRows) -> ops.Operator:
         below = node.input
-        if self.may_write and calls_volatile(node.exprs):
-            return ops.Project(ops.Singly(self.build(below)), batch_project(self.gen(below), node.exprs))
-        if isinstance(below, ph.FilterRows) and not _is_gate(below) and not self.may_write:
+        if isinstance(below, ph.FilterRows) and not _is_gate(below) and not self.effects.possible:
             made = batch_project(self.gen(below.input), node.exprs, below.conditions)
             return ops.Project(self.build(below.input), made)
-        return ops.Project(self.build(below), batch_project(self.gen(below), node.exprs))
+        return ops.Project(self._input(below, node.exprs), batch_project(self.gen(below), node.exprs))
 
     def _limit(self, node: ph.LimitRows) -> ops.Operator:
         null = Const(BOOL, None)
@@ -290,9 +297,11 @@ class Builder:
                 self.group_keys(node.input, node.keyed.outer, join=True),
                 node.keyed.indexed,
             )
+        rows, before = self.build(node.input), self.effects.count
+        subplan = self.effects.below(partial(self.build, node.subplan), on_demand=True)
         return Apply(
-            self.build(node.input),
-            self.build(node.subplan),
+            ops.Singly(rows) if self.effects.count > before else rows,
+            subplan,
             node.kind,
             outer,
             slots,
@@ -322,7 +331,9 @@ class Builder:
         return WorkingTable(node.number)
 
     def _shared(self, node: ph.SharedRows) -> ops.Operator:
-        return ops.Shared(self.build(node.input), node.number)
+        before = self.effects.count
+        rows = self.build(node.input)
+        return (SharedOnDemand if self.effects.count > before else ops.Shared)(rows, node.number)
 
     # --- joins
 
@@ -334,7 +345,7 @@ class Builder:
 
     def _hash_join(self, node: ph.HashJoin) -> ops.Operator:
         return HashJoin(
-            self.build(node.left),
+            self._input(node.left, node.conditions),
             self.build(node.right),
             kind=node.kind,
             left_key=self.group_keys(node.left, node.left_keys, join=True),
@@ -347,7 +358,7 @@ class Builder:
 
     def _loop_join(self, node: ph.LoopJoin) -> ops.Operator:
         return LoopJoin(
-            self.build(node.left),
+            self._input(node.left, node.conditions),
             self.build(node.right),
             kind=node.kind,
             left_width=node.left.width,
@@ -361,7 +372,7 @@ class Builder:
         table = table_codec(self.catalog, inner.table)
         index = table.index_codec(inner.index.id)
         return LookupJoin(
-            self.build(node.left),
+            self._input(node.left, node.conditions),
             table,
             index,
             self.bounds(table, inner, self.gen(node.left)),
@@ -395,6 +406,8 @@ def _unknown(_: Builder, node: Any) -> ops.Operator:
     raise InternalError(f"no operator for {type(node).__name__}")
 
 
+_MAY_STOP_EARLY: dict[type, bool] = {ph.LimitRows: True, ph.SortRows: False, ph.HashAggregate: False}
+"""Operators that decide by themselves whether all rows of their input are consumed."""
 _BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
     ph.IndexScan: Builder._scan,
     ph.AppendRows: Builder._append,

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from txndb.errors import FeatureNotSupportedError, LimitError
+from txndb.errors import LimitError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.deferred import Deferred
@@ -22,50 +22,6 @@ PAUSE_ROWS = 4096
 
 SORTED_AT_ONCE_MAX = 16_384
 """Numbers, or texts: some ten milliseconds."""
-
-REFILLS_MAX = 1000
-"""A batch is evaluated again at most so often; each time one sequence gets the numbers it lacked."""
-
-
-class NeedNumbers(FeatureNotSupportedError):
-    """A sequence's cached block is used up; the batch that asked is run again once it is refilled.
-
-    Where nobody can wait for that it is the statement's error, and no more than the statement's.
-    """
-
-    again = False
-    """Whether the batch was run again already."""
-
-    def __init__(self, sequence_id: int) -> None:
-        super().__init__("nextval() and setval() cannot be used here")
-        self.sequence_id = sequence_id
-
-
-Refill = Callable[[NeedNumbers, int], Coroutine[Any, Any, None]]
-
-
-async def refilled(
-    need: NeedNumbers,
-    evaluate: Callable[[], Any],
-    refill: Refill,
-    drawn: dict[int, int] | None,
-    count: int = 1,
-) -> Any:
-    """The value of what gave up for want of numbers, evaluated again as often as it lacks some."""
-    for _ in range(REFILLS_MAX):
-        await refill(need, count)
-        if drawn:
-            drawn.clear()
-        try:
-            return evaluate()
-        except NeedNumbers as another:
-            need = another
-            need.again = True
-    raise LimitError(f"a statement asked more than {REFILLS_MAX} times for numbers or locks")
-
-
-async def _no_sequences(need: NeedNumbers, count: int) -> None:
-    raise LimitError("sequences cannot be used here")
 
 
 class Changed(NamedTuple):
@@ -108,11 +64,9 @@ class ExecContext:
         "catalog",
         "changed",
         "deferred",
-        "drawn",
         "env",
         "held",
         "params",
-        "refill",
         "shared",
         "txn",
         "unlocked",
@@ -128,8 +82,6 @@ class ExecContext:
         env: EvalContext,
         catalog: Catalog,
         txn: Txn | None = None,
-        refill: Refill = _no_sequences,
-        drawn: dict[int, int] | None = None,
         budget: Budget | None = None,
         deferred: Deferred = _NOTHING_DEFERRED,
     ) -> None:
@@ -139,9 +91,6 @@ class ExecContext:
         self.env = env
         self.catalog = catalog
         self.txn = txn
-        self.refill = refill
-        self.drawn = drawn
-        """The first number drawn from each sequence in the present evaluation of a batch; `refill` gives them back."""
         self.shared: dict[int, list[Any]] = {}
         """Rows of common tables, by number."""
         self.working: dict[int, list[Any]] = {}
@@ -188,9 +137,7 @@ class ExecContext:
 
     def with_params(self, params: Sequence[Any]) -> ExecContext:
         """The same run with other parameters (a subplan's)."""
-        inner = ExecContext(
-            self.view, params, self.env, self.catalog, self.txn, self.refill, self.drawn, self.budget
-        )
+        inner = ExecContext(self.view, params, self.env, self.catalog, self.txn, self.budget)
         inner.shared = self.shared
         inner.working = self.working
         inner.changed = self.changed
@@ -200,21 +147,10 @@ class ExecContext:
         return inner
 
     async def call(self, fn: Callable[[Any, Sequence[Any], Any], Any], rows: Any) -> Any:
-        """Run a generated function, refilling the sequences it draws from.
-
-        Whatever may hold a volatile expression runs through here and changes nothing itself: it may run again.
-        """
-        if self.drawn:
-            self.drawn.clear()
+        """Run a generated function, and count its rows as work."""
         if type(rows) is list:
             self.work.rows += len(rows)
-        try:
-            return fn(rows, self.params, self.env)
-        except NeedNumbers as need:
-            count = len(rows) if isinstance(rows, list) else 1
-            return await refilled(
-                need, lambda: fn(rows, self.params, self.env), self.refill, self.drawn, count
-            )
+        return fn(rows, self.params, self.env)
 
     async def map(self, fn: Callable[[Any, Sequence[Any], Any], Any], rows: list[Any]) -> list[Any]:
         """`call` for a function that looks at each row by itself, and gives a list: of many rows in pieces, between

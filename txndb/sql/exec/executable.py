@@ -20,6 +20,7 @@ from txndb.sql.exec.build import Builder
 from txndb.sql.exec.codegen import FUNCTION_NODES, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.dml import Delete, DmlResult, Insert, Update
+from txndb.sql.exec.effects import Effects
 from txndb.sql.exec.family.batches import FamilyChange, FamilyInsert
 from txndb.sql.exec.family.singly import FamilyChangeSingly, FamilyInsertSingly
 from txndb.sql.exec.frozen import watching
@@ -58,10 +59,10 @@ class Executable:
         "calls",
         "changes",
         "infos",
-        "is_large",
         "kind",
         "locks",
         "may_be_long",
+        "may_wait",
         "operator",
         "outer_count",
         "output",
@@ -90,7 +91,7 @@ class Executable:
         self.may_be_long = self.read_only and _may_be_long(plan.root)
         """Whether a query may have more rows than one wants to have in memory."""
         builder = Builder(catalog, len(plan.param_types))
-        builder.may_write = plan.may_write
+        builder.effects = Effects(plan)
         steps_before = steps_taken()
         root = plan.root
         change = _row_by_row if plan.calls else _change
@@ -100,8 +101,8 @@ class Executable:
         else:
             self.operator = change(builder, root)
         self.changes = [(number, change(builder, one)) for number, one in plan.changes]
-        self.is_large = steps_taken() - steps_before > FUNCTION_NODES
-        """Whether its expressions may have yield points, which need it to run bridged."""
+        self.may_wait = plan.has_effects or steps_taken() - steps_before > FUNCTION_NODES
+        """Whether it must run bridged: it calls a function that waits, or is large enough to have yield points."""
 
     def parameters(self, values: Sequence[Any]) -> Sequence[Any]:
         """The run-time parameter vector: the given values and room for outer columns."""
@@ -109,7 +110,7 @@ class Executable:
 
     async def run(self, x: ExecContext) -> tuple[int, Rows]:
         """All of it: (rows affected or returned, rows for the client)."""
-        if self.is_large and not is_bridged():
+        if self.may_wait and not is_bridged():
             return await bridged(self.run(x))
         if self.calls:
             made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
@@ -124,7 +125,7 @@ class Executable:
     async def enter(self, x: ExecContext, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a part of it, so that it can call users' functions, and does not see what is written meanwhile."""
         if not self.calls:
-            return await work()
+            return await (bridged(work()) if self.may_wait else work())
         view = x.view
         try:
             with nullcontext(view) if self.read_only else watching(x) as x.view:
@@ -166,7 +167,7 @@ class Executable:
         if self.changes or self.plan.may_write:
             return self._whole(x)
         batches = self.operator.batches(x)
-        return self._entering(x, batches) if self.calls or self.is_large else batches
+        return self._entering(x, batches) if self.calls or self.may_wait else batches
 
     async def _entering(self, x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
         async def more() -> Rows | None:

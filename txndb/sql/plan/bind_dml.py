@@ -35,7 +35,7 @@ from txndb.sql.plan.domains import constrained
 from txndb.sql.plan.expr import Bound, Call, Col, Const, MakeArray, columns_of, transform
 from txndb.sql.plan.families import is_stand_in, partition_condition
 from txndb.sql.plan.fields import all_fields
-from txndb.sql.plan.functions import identity_value, served
+from txndb.sql.plan.functions import identity_value
 from txndb.sql.plan.inline import all_inlined, inlined
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, ValuesRows
@@ -105,16 +105,14 @@ def no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
 
 
 def _next_rowid(context: Any, floor: int) -> int:
-    try:
-        number: int = context.session.sequences.next_rowid(floor)
-    except FeatureNotSupportedError as need:
-        number = served(context, need, lambda: context.session.sequences.next_rowid(floor))
+    number: int = context.session.sequences.next_rowid(floor)
     return number
 
 
 def default_of(st: Statement, column: ColumnDesc) -> Bound:
     """A column's default value as an expression."""
     if is_rowid(column):
+        st.has_effects = True
         return Call(INT8, ROWID, (), partial(_next_rowid, floor=column.floor), None, False, "v", "session")
     text = column.default
     if column.domain_id and text is None:

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc
+from txndb.sql.catalog.descriptors import ROWID, FunctionDesc, TableDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
@@ -190,10 +190,10 @@ def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | Non
     return _as_set(call, node) if several else call
 
 
-def calls_volatile(exprs: Iterable[Bound]) -> bool:
-    """Whether a function of a user's among them may have effects."""
+def has_side_effects(exprs: Iterable[Bound]) -> bool:
+    """Whether they call a volatile function of the session or of a user. Hidden row ids do not count."""
     calls = (node for expr in exprs for node in walk(expr) if isinstance(node, Call))
-    return any(call.volatility == "v" and isinstance(call.fn, RoutineCall) for call in calls)
+    return any(call.volatility == "v" and call.needs == "session" and call.name != ROWID for call in calls)
 
 
 def gives_whole_result(catalog: Catalog, output: Sequence[SqlType] | None, result: SqlType) -> bool:

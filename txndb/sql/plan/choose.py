@@ -22,6 +22,7 @@ from txndb.sql.plan.access import (
     strip_widening,
 )
 from txndb.sql.plan.appending import append_members
+from txndb.sql.plan.calls import has_side_effects
 from txndb.sql.plan.decorrelate import decorrelated
 from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, is_volatile, transform, walk
 from txndb.sql.plan.leaks import is_leakproof
@@ -280,7 +281,8 @@ def _limit(node: lo.Limit, want: Want) -> Physical:
     bounds = tuple(b for b in (node.limit, node.offset) if b is not None)
     if node.limit is not None and not any(map(is_volatile, bounds)):  # each who has them evaluates them
         below = push_limit(below, bounds)
-    if isinstance(below, ProjectRows):  # only what is given out is computed
+    # Only what is given out is computed, but side effects also happen for the rows that OFFSET skips.
+    if isinstance(below, ProjectRows) and (node.offset is None or not has_side_effects(below.exprs)):
         return msgspec.structs.replace(below, input=_limited(below.input, node), rows=min(below.rows, 10.0))
     return _limited(below, node)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from decimal import Decimal
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -196,23 +195,11 @@ def make_function(
     )
 
 
-def served(context: Any, need: FeatureNotSupportedError, again: Callable[[], Any]) -> Any:
-    """The value of a function that has to wait for numbers or a lock. Among users' functions it waits in place, for
-    they must not be evaluated anew with their batch; elsewhere `need` is raised."""
-    routines = context.routines
-    if routines is None:
-        raise need
-    return routines.served(need, again)
-
-
 def _catalog_call(st: Statement, name: str, args: list[Bound], found: Any) -> Bound:
     fn = found.fn
 
     def with_session(context: Any, *values: Any) -> Any:
-        try:
-            return fn(context.session, *values)
-        except FeatureNotSupportedError as need:
-            return served(context, need, partial(fn, context.session, *values))
+        return fn(context.session, *values)
 
     coerced = []
     for arg, oid in zip(args, found.arg_oids, strict=True):
@@ -222,7 +209,8 @@ def _catalog_call(st: Statement, name: str, args: list[Bound], found: Any) -> Bo
         else:
             coerced.append(coerce(st, arg, target, "a"))
     result = type_by_oid(found.result_oid)
-    volatility = "v" if found.volatile or name in ("nextval", "setval", "set_config") else "s"
+    volatility = "v" if found.volatile or name == "set_config" else "s"
+    st.has_effects |= volatility == "v"
     called = fn if found.with_env else with_session
     return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
 
@@ -232,7 +220,9 @@ def identity_value(st: Statement, sequence_id: int) -> Bound:
     return _catalog_call(st, "nextval", [Const(type_by_oid(2205), sequence_id)], _IDENTITY)
 
 
-_IDENTITY = CatalogFunction("nextval", (2205,), 20, lambda c, oid: c.sequences.nextval(c.catalog.by_id(oid)))
+_IDENTITY = CatalogFunction(
+    "nextval", (2205,), 20, lambda c, oid: c.sequences.nextval(c.catalog.by_id(oid)), volatile=True
+)
 
 
 def value_function(st: Statement, node: ast.SqlValueFunction) -> Bound:

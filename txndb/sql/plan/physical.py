@@ -432,6 +432,7 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     calls: bool = False
     """See `Statement.calls`; its data changes go row by row."""
     may_write: bool = False
+    has_effects: bool = False
     relations: tuple[int, ...] = ()
     procedure: Any = None
     """Of a CALL, whose root gives the arguments (`calls.RoutineCall`)."""

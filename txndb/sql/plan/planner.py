@@ -89,6 +89,7 @@ def plan_statement(st: Statement, node: ast.Statement, *, to_run: bool = True) -
         plan,
         calls=st.calls or len(set(targets)) < len(targets),  # two changes may meet in a row
         may_write=st.may_write,
+        has_effects=st.has_effects,
         relations=tuple(st.relations),
         param_types=types,
         outer_count=st.outer_count,

@@ -101,6 +101,8 @@ class Statement:
         """Whether an expression waits in its midst: for a user's function, or a subquery (`sql.bridge`)."""
         self.may_fail: set[int] = set()
         """Columns of subqueries whose errors are raised only where they are read (`subqueries.where_reached`)."""
+        self.has_effects = False
+        """Whether it calls a built-in function that has side effects or may wait, such as nextval()."""
         self.may_write = False
         """Whether it calls a volatile function of a user's."""
         self.stars: dict[int, str] | None = None

@@ -101,3 +101,4 @@ class LongAnswer:
         if self._own:
             self._own = False
             self.block.release()
+            await self.block.released()

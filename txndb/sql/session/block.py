@@ -37,14 +37,21 @@ TELLS_NOTHING = (RetryError, QueryCanceledError, UnavailableError)
 class EndsWithTransaction(Protocol):
     """What a transaction holds beside its data."""
 
-    def end_transaction(self) -> None:
-        """It has ended, whichever way."""
+    def mark(self) -> int:
+        """A mark among its locks, for a savepoint."""
+
+    def rollback_to(self, mark: int) -> Awaitable[Any] | None:
+        """Release the locks taken since the mark. Returns what to await until other sessions can have them."""
+
+    def end_transaction(self) -> Awaitable[Any] | None:
+        """Release all of its locks, with the same result."""
 
 
 class SavepointMark:
     """One SAVEPOINT: the write buffer's mark and what else it takes back."""
 
     __slots__ = (
+        "advisory",
         "audited",
         "catalog",
         "deferred",
@@ -69,6 +76,7 @@ class SavepointMark:
         self.name = name
         self.mark = mark
         self.locks = block.txn.lock_mark() if block.txn is not None else LockMark()
+        self.advisory = block.locks.mark() if block.locks is not None else 0
         self.catalog = block.catalog
         self.audited = block.audited
         self.garbage = len(block.garbage)
@@ -105,6 +113,7 @@ class Block:
         "own_ddl",
         "plans",
         "reads_committed",
+        "releasing",
         "savepoints",
         "seen_s",
         "services",
@@ -161,6 +170,7 @@ class Block:
         """What it asked for by LISTEN and NOTIFY."""
         self.locks: EndsWithTransaction | None = None
         """Advisory locks that it has taken until its end."""
+        self.releasing: Awaitable[Any] | None = None
         self.tenure: Tenure | None = None
         """Within which its session holds advisory locks."""
         self.time_us = 0
@@ -182,8 +192,10 @@ class Block:
 
     @property
     def is_sealed(self) -> bool:
-        """Whether what decides its commit was sent (rule M7)."""
-        return self.txn is not None and self.txn.sealed
+        """Whether what decides its commit was sent (rule M7), or only advisory locks are left to release."""
+        return (self.txn is not None and self.txn.sealed) or (
+            self.releasing is not None and self.locks is None
+        )
 
     @property
     def read_only(self) -> bool:
@@ -368,8 +380,14 @@ class Block:
             )  # `check_lease` noted a snapshot's timestamp
             self.lease = None
         if self.locks is not None:
-            self.locks.end_transaction()
+            self.releasing = self.locks.end_transaction()
             self.locks = None
+
+    async def released(self) -> None:
+        """Wait until the advisory locks that it has released are free for other sessions."""
+        if self.releasing is not None:
+            await asyncio.shield(self.releasing)
+            self.releasing = None
 
     async def commit(self) -> None:
         """Commit; DDL revokes the leases first, as its last step (rule D2)."""
@@ -415,6 +433,7 @@ class Block:
                 await self.txn.rollback()
         finally:
             self.release()
+        await self.released()
 
     # --- savepoints
 
@@ -447,6 +466,8 @@ class Block:
             # First of all: where a lock was lost the block stays as it is (K7).
             self.txn.rollback_to(found.mark)
         del self.savepoints[at + 1 :]
+        if self.locks is not None:
+            self.releasing = self.locks.rollback_to(found.advisory)
         if found.catalog is not None:
             self.catalog = found.catalog
         else:

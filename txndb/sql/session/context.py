@@ -18,10 +18,10 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.exec.committed import StatementView
 from txndb.sql.exec.constants import constant_row
-from txndb.sql.exec.context import ExecContext, NeedNumbers, refilled
-from txndb.sql.exec.sequences import NeedCounter, NeedSetval, SequenceState, read_counter, set_sequence
+from txndb.sql.exec.context import ExecContext
+from txndb.sql.exec.sequences import SequenceState
 from txndb.sql.parse import ast
-from txndb.sql.session.advisory.held import AdvisoryLocks, NeedLock
+from txndb.sql.session.advisory.held import AdvisoryLocks
 from txndb.sql.session.api import Notice
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.identity import Identity
@@ -43,7 +43,7 @@ class SessionContext:
         self.info = info
         self.settings = settings
         self.sequences = SequenceState(services.sequences)
-        self.locks = info.locks = AdvisoryLocks(services, info)
+        self.locks = info.locks = AdvisoryLocks(services, info, lambda: self.waits.lock_us)
         self.inbox = info.inbox = Inbox(services.notifications, info)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
         """For functions that look into the catalogue; whoever plans or runs a statement puts its catalogue in."""
@@ -111,8 +111,8 @@ class SessionContext:
         self.info.running = block
         if env.routines is not None and env.routines.nesting.places:
             return self._of_function(block, catalog, params)
-        if self.locks.answers:
-            self.locks.begin_statement()
+        if self.locks.taken_by_statement:
+            self.locks.taken_by_statement.clear()
         noting, lease = self._noting, block.lease
         if (
             self.functions.catalog is not noting
@@ -121,9 +121,6 @@ class SessionContext:
             or noting.noted is not lease.noted
         ):
             noting = self.look_into(catalog, block)
-        if self.sequences.written or self.sequences.read:
-            self.sequences.written.clear()
-            self.sequences.read.clear()
         env.statement_time_us = now = self.services.wall_us() - EPOCH_2000_US
         if block.txn is not None:
             env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
@@ -151,38 +148,14 @@ class SessionContext:
             self.env,
             noting,
             block.txn,
-            self._refill,
-            self.sequences.drawn,
             self.services.budget,
             block.deferred,
         )
         x.work.block = block
         return x
 
-    async def _refill(self, need: NeedNumbers, count: int) -> None:
-        """Give a sequence function what it lacked."""
-        self.sequences.give_back()
-        self.locks.evaluate_again(need)
-        if isinstance(need, NeedLock):
-            await self.locks.serve(need.call, self.waits.lock_us)
-        elif isinstance(need, NeedSetval):
-            await set_sequence(self.services.kv, need.sequence_id, need.raw)
-            self.services.sequences.forget(need.sequence_id)
-            self.sequences.written.append((need.sequence_id, need.raw))
-        elif isinstance(need, NeedCounter):
-            taken = await read_counter(self.services.kv, need.sequence_id)
-            self.sequences.read[need.sequence_id] = taken
-        else:
-            await self.services.sequences.refill(need.sequence_id, count)
-
-    async def constants(self, exprs: Sequence[ast.Expr], targets: Sequence[SqlType]) -> Sequence[Any]:
+    def constants(self, exprs: Sequence[ast.Expr], targets: Sequence[SqlType]) -> Sequence[Any]:
         """The values of expressions without columns, as given types (EXECUTE's arguments)."""
         catalog = self.functions.catalog
         make = constant_row(catalog, self.info, self.services.virtual, self.env, exprs, targets)
-        self.sequences.written.clear()
-        self.sequences.drawn.clear()
-        try:
-            return make()
-        except NeedNumbers as need:
-            values: Sequence[Any] = await refilled(need, make, self._refill, self.sequences.drawn)
-            return values
+        return make()

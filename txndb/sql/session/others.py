@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from txndb.errors import TxndbError, sql_error
+from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import SIGNAL_BACKEND_ID
 from txndb.sql.catalog.survey import SessionState, Survey
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
-from txndb.sql.session.advisory.held import Call
 from txndb.sql.types.core import BOOL, INT4, INT8
 
 LOOK_AGAIN_S: Final = 0.05
@@ -114,7 +114,7 @@ def _signalling(*, terminate: bool) -> Callable[..., Any]:
 
         if wait_ms < 0:
             raise sql_error("22003", '"timeout" must not be negative')
-        return info.locks.ask(Call("work", work=send))
+        return wait(send())
 
     return signal
 
@@ -147,7 +147,7 @@ def _blocking_pids(context: CatalogContext, process_id: int) -> Any:
         survey: Survey = await context.info.sessions.survey()
         return survey.blocking().get(process_id, [])
 
-    return context.info.locks.ask(Call("work", work=find))
+    return wait(find())
 
 
 def session_functions() -> list[CatalogFunction]:

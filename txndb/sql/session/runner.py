@@ -60,11 +60,13 @@ class QueryRunner:
                 if attempt == ATTEMPTS_MAX - 1 or not isinstance(found, RetryError):
                     raise found from None
                 del self._context.notices[told:]
-                if self._context.locks.answers:
+                if self._context.locks.taken_by_statement:
                     await self._context.locks.take_back()
             finally:
                 if rest is None:
                     block.release()
+                    if block.releasing is not None:
+                        await block.released()
                 else:
                     rest.own_block()
         raise AssertionError("unreachable")

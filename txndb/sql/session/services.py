@@ -13,7 +13,8 @@ from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.exec.executable import Executable
 from txndb.sql.exec.memory import Budget
-from txndb.sql.exec.sequences import SequenceCache, sequence_functions
+from txndb.sql.exec.sequencecache import SequenceCache
+from txndb.sql.exec.sequences import sequence_functions
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import LockTable, SessionHost
@@ -172,6 +173,7 @@ class SqlServices:
         settings: dict[str, str] | None = None,
         budget: Budget | None = None,
         host: SessionHost | None = None,
+        monotonic_us: Callable[[], int] | None = None,
     ) -> None:
         self.budget = budget if budget is not None else Budget(kv.limits)
         """What statements may hold in memory."""
@@ -196,7 +198,7 @@ class SqlServices:
         self.server_version = server_version
         self.settings = settings if settings is not None else {}
         """What session parameters are where the client does not say, as SET would keep them."""
-        self.sequences = SequenceCache(kv)
+        self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
         self.plans = Cache(PLANS_KEPT, PLANS_TEXT_MAX)
         """(text, catalogue version, …) -> Executable."""
         self.syntax = Cache(SYNTAX_KEPT)

@@ -134,17 +134,21 @@ class Transactions:
     async def commit(self, block: Block) -> None:
         """Commit one that is not current, or never was."""
         self._committing = block
-        block.tenure = self.context.locks.tenure
         try:
             if self.before_commit is not None or block.deferred.waiting:
                 await self._or_nothing(block, self._last(block))
+            block.tenure = self.context.locks.tenure
             await block.commit()
         except BaseException:
             self._restore_settings(block)
             raise
         finally:
-            self._committing = None
-            self._end_local()
+            try:
+                if block.releasing is not None:
+                    await block.released()
+            finally:
+                self._committing = None
+                self._end_local()
 
     def _end_local(self) -> None:
         if self.context.settings.replaced:
@@ -249,7 +253,7 @@ class Transactions:
             except RetryError as error:
                 patience.must_last(error)
                 del self.context.notices[told:]
-                if self.context.locks.answers:
+                if self.context.locks.taken_by_statement:
                     await self.context.locks.take_back()
                 clear_frames(
                     error.__traceback__

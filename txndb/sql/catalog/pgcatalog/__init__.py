@@ -71,7 +71,6 @@ _MAKERS: Final[dict[str, Maker]] = {
     "pg_operator": builtin.pg_operator,
     "pg_opfamily": builtin.pg_opfamily,
     "pg_sequence": objects.pg_sequence,
-    "pg_sequences": views.pg_sequences,
     "pg_shdescription": comments.pg_shdescription,
     "pg_stat_all_indexes": views.pg_stat_user_indexes,
     "pg_stat_all_tables": views.pg_stat_user_tables,
@@ -106,6 +105,7 @@ _MAKERS: Final[dict[str, Maker]] = {
 }
 _SESSION_MAKERS: Final[dict[str, Maker]] = {
     "pg_cursors": views.pg_cursors,
+    "pg_sequences": views.pg_sequences,
     "pg_settings": views.pg_settings,
     "pg_prepared_statements": views.pg_prepared_statements,
     "pg_extension": views.pg_extension,
@@ -145,7 +145,8 @@ def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames
         table = virtual_table(
             relation, relations, maker, per_session=session_maker is not None, built_in=built_in
         )
-        tables.append(msgspec.structs.replace(table, of_cluster=relation.name in activity.MAKERS))
+        of_cluster, of_sequences = relation.name in activity.MAKERS, relation.name == "pg_sequences"
+        tables.append(msgspec.structs.replace(table, of_cluster=of_cluster, of_sequences=of_sequences))
     return (
         tables,
         list(map(knowing_stored, [*functions, *function_functions(builtins)])),

@@ -15,6 +15,7 @@ from txndb.sql.catalog.pgcatalog.objects import (
 )
 from txndb.sql.catalog.pgcatalog.relations import Row, View
 from txndb.sql.catalog.pgcatalog.viewtext import definition
+from txndb.sql.catalog.rights.acls import SELECT, USAGE
 from txndb.sql.catalog.rights.authority import role_name
 
 FIRST_EXTENSION: Final = 16_400
@@ -86,7 +87,8 @@ def pg_indexes(view: View) -> Iterator[Row]:
 
 
 def pg_sequences(view: View) -> Iterator[Row]:
-    """Sequences. The last value is kept outside the catalogue and is not shown."""
+    """Sequences. The last value is shown to roles that may use or read the sequence."""
+    may = view.info.authority(view.catalog)
     for sequence in view.catalog.sequences(view.info.database_id):
         yield {
             "schemaname": schema_name(view, sequence.schema_id),
@@ -99,6 +101,9 @@ def pg_sequences(view: View) -> Iterator[Row]:
             "increment_by": sequence.increment,
             "cycle": sequence.cycle,
             "cache_size": sequence.cache,
+            "last_value": view.info.last_values.get(sequence.id)
+            if may.has(sequence, SELECT + USAGE)
+            else None,
         }
 
 

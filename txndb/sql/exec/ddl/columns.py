@@ -272,6 +272,8 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         raise sql_error("0A000", message, detail=detail)
     oid, typmod, _, domain_id = type_of_column(c, msgspec.structs.replace(action.type, pos=0))
     check_collation(action.collation, oid)
+    if old.identity and old.sequence_id:
+        await alter_owned(c, old.sequence_id, ast.SequenceOptions(type=action.type))
     new = msgspec.structs.replace(
         old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid)
     )

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from typing import cast
+
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
 from txndb.sql.catalog.store import allocate_ids, sequence_key
+from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.exec.ddl.find import must_be_here
 from txndb.sql.exec.ddl.schemas import find_object
 from txndb.sql.exec.ddl.temporary import schema_for
-from txndb.sql.exec.sequences import Counter
+from txndb.sql.exec.sequencecache import LEASES_VERSION
+from txndb.sql.exec.sequences import SequenceState
 from txndb.sql.parse import ast
 from txndb.sql.plan.coerce import resolve_type_name
 from txndb.sql.types.core import format_type
@@ -39,7 +43,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
 
 
 async def alter_sequence(c: DdlContext, node: ast.AlterSequence) -> str:
-    """ALTER SEQUENCE. What nodes have taken of it in advance is let go by a new id."""
+    """ALTER SEQUENCE."""
     found = find_object(c, "SEQUENCE", node.name, if_exists=node.if_exists)
     if found is not None:
         await alter_owned(c, found.id, node.options)
@@ -53,26 +57,37 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
     changed = with_options(c, found, options, new=False)
     if options.owner is not None:
         _tell_owner(c, changed, found)
-    counts = (found.start, found.increment, found.lowest, found.max_value, found.cycle)
-    if options.restart is None and counts == (
-        changed.start,
-        changed.increment,
-        changed.lowest,
-        changed.max_value,
-        changed.cycle,
-    ):
-        c.apply([changed])
-        return
-    if options.restart is None and (found.start, found.increment) != (changed.start, changed.increment):
-        (data,) = await c.txn.get([sequence_key(found.id)])
-        if data is not None:
-            raise FeatureNotSupportedError(
-                "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART", position=options.pos
-            )
     if options.restart is not None:
         await _restart(c, found, changed, changed.start if options.restart == "START" else options.restart)
         return
+    if _counting(found) != _counting(changed):
+        # The counter becomes exact, and independent of the old options. That changes nothing if this is rolled back.
+        counter = await _sequences(c).cache.set(found)
+        if c.kv.version_in_use < LEASES_VERSION and _counting(found)[:2] != _counting(changed)[:2]:
+            if counter.is_called:
+                message = "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART"
+                raise FeatureNotSupportedError(message, position=options.pos)
+            await _restart(c, found, changed, counter.last_value)
+            return
+        _check_position(changed, counter.last_value)
     c.apply([changed])
+
+
+def _counting(sequence: SequenceDesc) -> tuple[int, ...]:
+    return sequence.start, sequence.increment, sequence.lowest, sequence.max_value, sequence.cycle
+
+
+def _sequences(c: DdlContext) -> SequenceState:
+    return cast(SequenceState, cast(CatalogContext, c.env.session).sequences)
+
+
+def _check_position(sequence: SequenceDesc, value: int) -> None:
+    if value < sequence.lowest:
+        raise sql_error("22023", f"RESTART value ({value}) cannot be less than MINVALUE ({sequence.lowest})")
+    if value > sequence.max_value:
+        raise sql_error(
+            "22023", f"RESTART value ({value}) cannot be greater than MAXVALUE ({sequence.max_value})"
+        )
 
 
 def _tell_owner(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
@@ -91,15 +106,14 @@ def _tell_owner(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | No
 
 
 async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, value: int) -> None:
+    """RESTART is transactional, so the sequence gets a new id with a new counter, and no node has a block of that.
+    The counter is written at once, because nextval() reads it outside of this transaction."""
+    _check_position(changed, value)
     fresh = await allocate_ids(c.kv, 1)
-    if not changed.lowest <= value <= changed.max_value:
-        what, limit = ("less", changed.lowest) if value < changed.lowest else ("greater", changed.max_value)
-        bound = "MINVALUE" if what == "less" else "MAXVALUE"
-        raise sql_error("22023", f"RESTART value ({value}) cannot be {what} than {bound} ({limit})")
-    steps, rest = divmod(value - changed.start, changed.increment)
     changed = msgspec.structs.replace(changed, id=fresh)
+    await _sequences(c).cache.set(changed, (value, False))
+    _sequences(c).follow_restart(found.id, fresh)
     c.txn.delete(sequence_key(found.id))
-    c.txn.put(sequence_key(fresh), Counter(steps, rest).encode(c.kv))
     owners = [
         msgspec.structs.replace(
             table,
@@ -136,6 +150,8 @@ def with_options(
         highest = widest
     if options.no_min_value:
         lowest = None
+    elif not new and increment * sequence.increment < 0:  # the default would depend on the direction
+        lowest = sequence.lowest
     elif lowest == -_LIMITS[sequence.type_oid] - 1:
         lowest = -widest - 1
     highest = highest if options.max_value is None else options.max_value

@@ -81,6 +81,8 @@ class Filter(Operator):
         self.keep = keep
 
     async def collect(self, x: ExecContext) -> Rows:
+        if type(self.input) is Singly:
+            return await super().collect(x)
         return await x.map(self.keep, await self.input.collect(x))
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
@@ -115,6 +117,8 @@ class Project(Operator):
         self.make = make
 
     async def collect(self, x: ExecContext) -> Rows:
+        if type(self.input) is Singly:
+            return await super().collect(x)
         rows = await self.input.collect(x)
         made: Rows = await (x.call if len(rows) <= PAUSE_ROWS else x.map)(self.make, rows)
         return made
@@ -232,8 +236,7 @@ class Shared(Operator):
 
 
 class Singly(Operator):
-    """The rows of its inputs, each a batch: a function with effects is called for no row that nobody asks for, and sees
-    what became of the rows before."""
+    """Emits one row per batch, so that a volatile function runs only for rows that are consumed (`exec.effects`)."""
 
     __slots__ = ("inputs",)
 

@@ -4,8 +4,7 @@ A NULL among the bounds matches nothing (comparison with NULL is never true). In
 is locked by the view; with `EXCLUSIVE` the chosen rows are locked exclusively (rule K2): for a secondary index its
 entries shared, the rows themselves exclusive.
 
-Nothing volatile comes down here in bounds, filters and limits (the planner sees to that), so that all of them are
-evaluated on the spot: no sequence runs out of numbers. A lookup join's condition may be volatile.
+Nothing volatile comes down here in bounds, filters and limits: the planner sees to that.
 """
 
 from __future__ import annotations
@@ -288,12 +287,13 @@ async def digests(x: ExecContext, spans: Sequence[Span], program: bytes) -> Asyn
 class VirtualScan(Operator):
     """Rows of a virtual table."""
 
-    __slots__ = ("asked", "by_oid", "fetch", "of_cluster", "rows")
+    __slots__ = ("asked", "by_oid", "fetch", "of_cluster", "of_sequences", "rows")
 
     def __init__(self, table: VirtualTable, asked: Bound | None, *, by_oid: bool) -> None:
         self.rows = table.rows
         self.fetch = table.fetch
         self.of_cluster = table.of_cluster
+        self.of_sequences = table.of_sequences
         self.asked = asked
         self.by_oid = by_oid
 
@@ -310,6 +310,12 @@ class VirtualScan(Operator):
             return await self.fetch(x.catalog.noting(None))
         if self.of_cluster:
             info.survey = await info.sessions.survey()
+        if self.of_sequences:
+            sequences = list(x.catalog.noting(None).sequences(info.database_id))
+            counters = await x.env.session.sequences.cache.read(sequences)  # type: ignore[attr-defined]
+            info.last_values = {
+                s.id: c.last_value for s, c in zip(sequences, counters, strict=True) if c.is_called
+            }
         # What else they are made of was noted for the plan.
         return [tuple(r) for r in self.rows(x.catalog.noting(None), info)]
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
+from txndb.sql.bridge import wait
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 from txndb.sql.session.advisory.held import Act, Call
 from txndb.sql.types.datetime.calendar import SECOND_US
@@ -36,19 +37,19 @@ def _name(context: CatalogContext, numbers: tuple[int, ...]) -> bytes:
 
 def _taking(act: Act, *, shared: bool, of_transaction: bool) -> Callable[..., Any]:
     def take(context: CatalogContext, *numbers: int) -> Any:
-        taken = context.info.locks.ask(Call(act, _name(context, numbers), shared, of_transaction))
+        taken = wait(context.info.locks.serve(Call(act, _name(context, numbers), shared, of_transaction)))
         return "" if act == "take" else taken
 
     return take
 
 
 def _free_all(context: CatalogContext) -> Any:
-    return context.info.locks.ask(Call("free all"))
+    return wait(context.info.locks.free_all())
 
 
 def _sleep(context: CatalogContext, seconds: float) -> Any:
     """pg_sleep: waits as for a lock, so that a cancel or a timeout ends it."""
-    context.info.locks.ask(Call("work", work=lambda: asyncio.sleep(max(seconds, 0.0))))
+    wait(asyncio.sleep(max(seconds, 0.0)))
     return ""
 
 

@@ -3,9 +3,9 @@
 Invariants:
 1. A lock is in the cluster's rows from before the function that took it has answered until after it was given back as
    often as it was taken, the transaction that took it has ended, or the session has.
-2. What a batch of rows has asked for is done once, though the batch is evaluated anew after each call that had to wait
-   (`NeedNumbers`): the answers are kept in order.
-3. Nothing is committed by a session whose locks others may have by now, and nothing more is done by it.
+2. A transaction during which the session held a lock commits within that lock's tenure, even if the lock was released
+   before. A session whose locks others may have by now is ended.
+3. The client hears of a transaction's end only after its locks were given back, unless the cluster is unreachable.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from txndb.errors import LockTimeoutError, SessionTimeoutError, sql_error
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.exec.context import NeedNumbers
 from txndb.sql.session.advisory.table import Holder, LockTable, SessionHost, SessionId, Tenure
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 
@@ -26,7 +25,7 @@ LOOK_AGAIN_S: Final = 1.0
 HELD_MAX: Final = 10_000
 
 
-Act = Literal["take", "try", "free", "free all", "work"]
+Act = Literal["take", "try", "free"]
 
 
 class Call(NamedTuple):
@@ -36,17 +35,6 @@ class Call(NamedTuple):
     name: bytes = b""
     shared: bool = False
     of_transaction: bool = False
-    work: Callable[[], Awaitable[Any]] | None = None
-    """Whatever else a function has to wait for."""
-
-
-class NeedLock(NeedNumbers):
-    """An advisory lock has to be taken or given back: done by the caller, then evaluated again."""
-
-    def __init__(self, call: Call) -> None:
-        super().__init__(0)
-        self.message = "advisory locks cannot be taken here"
-        self.call = call
 
 
 class Services(Protocol):
@@ -72,32 +60,31 @@ class Waiter:
         self.free = asyncio.Event()
 
     def take(self, one: Notification) -> None:
-        """It is."""
+        """Wake the waiter: the lock was released."""
         self.free.set()
 
 
 class AdvisoryLocks:
-    """One session's."""
+    """The advisory locks that one session holds."""
 
-    def __init__(self, services: Services, info: SessionInfo) -> None:
+    def __init__(self, services: Services, info: SessionInfo, lock_wait_us: Callable[[], int]) -> None:
+        self._lock_wait_us = lock_wait_us
         self._services = services
         self._info = info
         self.warn: Callable[[str], None] = lambda text: None
         self._session: dict[tuple[bytes, bool], int] = {}
         """How often each (name, shared) was taken until it is given back."""
-        self._transaction: dict[tuple[bytes, bool], int] = {}
-        """How often until the transaction ends."""
+        self._transaction: dict[tuple[bytes, bool], None] = {}
+        """The locks that the transaction holds, in the order in which it first took them."""
         self.tenure: Tenure | None = None
         """Under which it holds locks."""
         self._me: SessionId | None = None
         self._numbers: dict[tuple[bytes, bool], int] = {}
         """Of the takings that are in the rows."""
-        self.answers: list[Any] = []
-        """To what the running statement has asked for."""
-        self._calls: list[Call] = []
-        self._next = 0
-        self._first = 0
-        """Of the batch that is evaluated."""
+        self.taken_by_statement: list[Call] = []
+        """The session-level locks that the running statement has taken."""
+        self._bounds_transaction = False
+        """Whether the open transaction still needs the tenure for its commit."""
         self.wanted: tuple[bytes, bool] | None = None
         """What it waits for."""
 
@@ -107,58 +94,35 @@ class AdvisoryLocks:
 
     # --- what functions do
 
-    def begin_statement(self) -> None:
-        """What the last one asked for is nothing to this one."""
-        self.answers.clear()
-        self._calls.clear()
-        self._next = self._first = 0
+    async def serve(self, call: Call) -> bool:
+        """Do what a function asks for."""
+        self.must_hold()
+        return await (self._free(call) if call.act == "free" else self._take(call))
 
     async def take_back(self) -> None:
         """The statement is run again from its beginning, which would take its locks once more."""
-        for call, answer in zip(list(self._calls), list(self.answers), strict=True):
-            if answer is True and call.act in ("take", "try") and not call.of_transaction:
+        while self.taken_by_statement:
+            call = self.taken_by_statement.pop()
+            if (call.name, call.shared) in self._session:
                 await self._free(call)
-        self.begin_statement()
-
-    def evaluate_again(self, need: NeedNumbers) -> None:
-        """A batch has to wait for something; then it begins anew."""
-        if not need.again:
-            self._first = len(self.answers)
-        self._next = self._first
-
-    def ask(self, call: Call) -> Any:
-        """The answer to a call, if it has one already."""
-        if self._next == len(self.answers):
-            raise NeedLock(call)
-        self._next += 1
-        return self.answers[self._next - 1]
-
-    async def serve(self, call: Call, lock_wait_us: int) -> None:
-        """Do what a call asks for."""
-        if call.work is not None:
-            answer = await call.work()
-        elif call.act == "free all":
-            answer = await self.free_all()
-        elif call.act == "free":
-            answer = await self._free(call)
-        else:
-            answer = await self._take(call, lock_wait_us)
-        self.answers.append(answer)
-        self._calls.append(call)
 
     # --- taking
 
-    async def _take(self, call: Call, lock_wait_us: int) -> bool:
+    async def _take(self, call: Call) -> bool:
         held = call.name, call.shared
-        counts = self._transaction if call.of_transaction else self._session
         if held not in self._session and held not in self._transaction:
             if len(self._session) + len(self._transaction) >= HELD_MAX:
                 raise sql_error("53200", f"a session may hold at most {HELD_MAX} advisory locks")
-            if not await self._have(call, lock_wait_us):
+            if not await self._have(call, self._lock_wait_us()):
                 return False
-        counts[held] = counts.get(held, 0) + 1
-        if call.of_transaction and self._info.running is not None:
-            self._info.running.locks = self
+        if call.of_transaction:
+            self._transaction[held] = None
+            if self._info.running is not None:
+                self._info.running.locks = self
+        else:
+            self._session[held] = self._session.get(held, 0) + 1
+            self.taken_by_statement.append(call)
+        self.must_hold()  # the tenure may have ended during the wait
         return True
 
     async def _have(self, call: Call, lock_wait_us: int) -> bool:
@@ -230,7 +194,8 @@ class AdvisoryLocks:
             return True
         del self._session[held]
         if held not in self._transaction:
-            await self._give_back([held])
+            self._keep_bound()
+            await asyncio.shield(self._give_back([held]))
         return True
 
     async def free_all(self) -> str:
@@ -238,8 +203,15 @@ class AdvisoryLocks:
         held = [one for one in self._session if one not in self._transaction]
         self._session.clear()
         if held:
-            await self._give_back(held)
+            self._keep_bound()
+            await asyncio.shield(self._give_back(held))
         return ""
+
+    def _keep_bound(self) -> None:
+        """A lock is released inside a transaction, whose commit must stay within the tenure."""
+        block = self._info.running
+        if block is not None and block.txn is not None and block.lease is not None:
+            block.locks, self._bounds_transaction = self, True
 
     def _give_back(self, held: list[tuple[bytes, bool]]) -> Awaitable[Any]:
         owed = self._services.locks.give_back([(one[0], self._numbers.pop(one)) for one in held])
@@ -248,24 +220,31 @@ class AdvisoryLocks:
 
     def _let_go(self) -> None:
         """Without locks the session needs no tenure."""
-        if self._me is not None and not self._session and not self._transaction:
+        if self._me is not None and not (self._session or self._transaction or self._bounds_transaction):
             self._me = self.tenure = None
             self._services.locks.leave()
 
-    def end_transaction(self) -> None:
-        """It has ended, whichever way."""
-        held = [one for one in self._transaction if one not in self._session]
-        self._transaction.clear()
-        if held:
-            self._give_back(held)
+    def mark(self) -> int:
+        """A mark among the transaction's locks."""
+        return len(self._transaction)
+
+    def rollback_to(self, mark: int) -> Awaitable[Any] | None:
+        """Release the locks that the transaction has taken since. Returns what to await until they are free."""
+        undone = [self._transaction.popitem()[0] for _ in range(len(self._transaction) - mark)]
+        held = [one for one in undone if one not in self._session]
+        return self._give_back(held) if held else None
+
+    def end_transaction(self) -> Awaitable[Any] | None:
+        """Release all of the transaction's locks. Returns what to await until they are free."""
+        self._bounds_transaction = False
+        self._let_go()
+        return self.rollback_to(0)
 
     def close(self) -> None:
         """The session is over."""
-        self._transaction.clear()
-        held = list(self._session)
+        self._transaction.update(dict.fromkeys(self._session))
         self._session.clear()
-        if held:
-            self._give_back(held)
+        self.end_transaction()
 
     # --- keeping
 

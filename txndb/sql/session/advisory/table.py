@@ -37,6 +37,8 @@ TENURES: Final = CLUSTER + b"advisory\0node\0"
 WAITS: Final = CLUSTER + b"advisory\0wait\0"
 TENURE_US: Final = 12_000_000
 RENEW_S: Final = 3.0
+JOINING_LEFT_US: Final = 8_000_000
+"""A tenure with less time left is renewed before it is used: nobody has renewed it while no lock was held."""
 TRY_AGAIN_S: Final = 0.5
 WAY_MAX: Final = 100
 """Locks looked at to find who waits for whom."""
@@ -157,15 +159,18 @@ class LockTable:
 
     def is_over(self, tenure: Tenure) -> bool:
         """Whether others may hold by now what was held under it."""
-        return make_timestamp(self._wall_us()) >= tenure.not_after
+        return self._left_us(tenure) <= 0
+
+    def _left_us(self, tenure: Tenure) -> int:
+        return physical_us(tenure.not_after) - self._wall_us()
 
     async def join(self) -> Tenure:
         """The node's tenure, for one more session; `leave` must follow."""
         self._users += 1
         try:
             async with self._beginning:
-                if self._tenure is None or self.is_over(self._tenure):
-                    self._tenure = await self._renewed(None)
+                if self._tenure is None or self._left_us(self._tenure) < JOINING_LEFT_US:
+                    self._tenure = await self._renewed(self._tenure)
         except BaseException:
             self._users -= 1
             raise
@@ -207,11 +212,11 @@ class LockTable:
 
     async def keep_up(self) -> None:
         """Renew the tenure, and give back what is still owed."""
-        for debt in list(self._unpaid):
-            await self._pay(debt)
         if self._tenure is not None and not self.is_over(self._tenure):
             async with self._beginning:
                 self._tenure = await self._renewed(self._tenure)
+        for debt in list(self._unpaid):
+            await self._pay(debt)
 
     # --- locks
 

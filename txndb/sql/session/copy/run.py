@@ -180,7 +180,7 @@ class CopyFrom:
                     self.reader.feed(chunk[start : start + PIECE_BYTES_MAX], batch, last=last)
                 except TxndbError:
                     if not self.found.calls:  # a trigger may mend what is wrong
-                        await self._check()
+                        await self.found.enter(self.x, self._check)
                     raise
                 while len(batch.rows) >= BATCH_ROWS or (last and batch.rows):
                     await self.found.enter(self.x, self._flush)

@@ -87,6 +87,7 @@ class Portal:
                 if batch is None:
                     self.done = True
                     self.release()
+                    await self.block.released()
                 else:
                     self.buffer += batch
         except BaseException:

@@ -277,6 +277,7 @@ class Nesting:
                 settings.values, settings.replaced = dict(mark.settings), dict(mark.local_settings)
                 self.session.transactions.settings_changed()
             wait(queries.drop_after(depth))
+            wait(block.released())
             self.share_catalog()
 
         block.savepoint("", settings.values, settings.replaced)

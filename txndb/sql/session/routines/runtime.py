@@ -18,7 +18,7 @@ from txndb.sql.catalog.rights.acls import EXECUTE
 from txndb.sql.catalog.rowtypes import row_type_of
 from txndb.sql.exec.build import Builder
 from txndb.sql.exec.codegen import Codegen, row_condition
-from txndb.sql.exec.context import ExecContext, NeedNumbers
+from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.executable import Executable
 from txndb.sql.exec.frozen import Frozen
 from txndb.sql.exec.operators.apply import Apply
@@ -85,22 +85,6 @@ class Routines:
             nesting.view = view
             if alone:
                 transactions.put_aside()
-
-    def served(self, need: FeatureNotSupportedError, again: Callable[[], T]) -> T:
-        """See `plan.functions.served`."""
-        sequences = self._context.sequences
-        while isinstance(need, NeedNumbers) and self.nesting.running and is_bridged():
-            sequences.drawn.clear()  # nothing is evaluated anew, so nothing is given back
-            wait(self.nesting.running[-1].x.refill(need, 1))
-            try:
-                value = again()
-            except NeedNumbers as another:
-                need = another
-            else:
-                sequences.written.clear()
-                sequences.read.clear()
-                return value
-        raise need
 
     def subquery(self, query: InlineQuery, params: Sequence[Any], outer: tuple[Any, ...]) -> Any:
         """The value of a subquery in the midst of an expression."""

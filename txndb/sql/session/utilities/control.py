@@ -112,6 +112,7 @@ async def rollback_to(
     settings.values, settings.replaced = dict(mark.settings), dict(mark.local_settings)
     session.transactions.settings_changed()
     await session.queries.drop_after(len(found.savepoints) - 1)
+    await found.released()
     if found.txn is not None and not (session.queries.any_unfinished and found.reads_committed):
         await found.txn.loosen(mark.locks)
     return Result("ROLLBACK")

@@ -55,7 +55,7 @@ async def execute(
         )
     plain = all(isinstance(arg, ast.Literal) for arg in node.args)
     async with nullcontext() if plain else session.context.looking(block):  # functions ask for rights
-        values = await session.context.constants(node.args if found.param_types else (), found.param_types)
+        values = session.context.constants(node.args if found.param_types else (), found.param_types)
     return await session.run_inner(found.source, values, block)
 
 

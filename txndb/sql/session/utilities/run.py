@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, words_of
+from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
@@ -48,7 +49,7 @@ from txndb.sql.session.utilities.named import (
 from txndb.sql.session.utilities.settings import alter_settings, reset_setting, set_setting, show_setting
 from txndb.sql.session.utilities.show import objects_columns, ranges_columns, show_objects, show_ranges
 
-Handler = Callable[[Session, Any, Source, Sequence[object], Block | None], Awaitable[Result]]
+Handler = Callable[[Session, Any, Source, Sequence[object], Block | None], Coroutine[Any, Any, Result]]
 
 
 class UtilityStatements:
@@ -76,7 +77,8 @@ class UtilityStatements:
             await session.runner.settle(block)
         try:
             if handler in _FOR_EVERYBODY and not splits(node):
-                return await handler(session, node, source, params, block)
+                work = handler(session, node, source, params, block)
+                return await (work if handler in _WITHOUT_EXPRESSIONS else bridged(work))
             return await _as_superuser(handler, session, node, source, params, block)
         except TxndbError as error:
             if error.code in _UNLOCATED.get(type(node), ()) and not getattr(node, "query", None):
@@ -177,8 +179,17 @@ _HANDLERS: dict[type, Handler] = {
     ast.FetchCursor: fetch,
     ast.CloseCursor: close,
 }
+_WITHOUT_EXPRESSIONS: set[Handler] = {
+    begin,
+    commit,
+    rollback,
+    savepoint,
+    release,
+    rollback_to,
+    set_transaction,
+}
 _FOR_EVERYBODY: set[Handler] = {
-    *(begin, commit, rollback, savepoint, release, rollback_to, set_transaction, set_constraints),
+    *(*_WITHOUT_EXPRESSIONS, set_constraints),
     *(alter_settings, set_setting, reset_setting, show_setting, show_objects, explain_statement),
     *(prepare, execute, deallocate, discard, declare, fetch, close, listen, notify),
     *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, _copy),

@@ -1,0 +1,72 @@
+"""Every node caches a block of a sequence's values. setval(), RESTART and ALTER SEQUENCE reach all of them."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from tests.sql.twosessions import clients
+from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.exec.sequencecache import Counter
+from txndb.testing.world import SimulatedCluster
+
+NEXT = "SELECT nextval('s')"
+
+
+@pytest.fixture(scope="module")
+def world():
+    with SimulatedCluster() as made:
+        yield made
+
+
+@pytest.fixture
+def trio(world):
+    with clients(world, 1, 2, 3) as made:
+        made[0].prepare("DROP SEQUENCE IF EXISTS s", "CREATE SEQUENCE s")
+        assert [client(NEXT) for client in made] == [[1], [65], [129]]
+        yield made
+
+
+@pytest.mark.parametrize("change", ["SELECT setval('s', 5000, false)", "ALTER SEQUENCE s RESTART 5000"])
+def test_no_node_goes_on_with_its_block(trio, change) -> None:
+    trio[0].prepare(change)
+    for client in reversed(trio):
+        client.prepare()
+    assert [client(NEXT) for client in reversed(trio)] == [[5000], [5064], [5128]]
+
+
+def test_setval_outwaits_a_node_that_it_cannot_reach(world, trio) -> None:
+    world.pause(3)
+    trio[0].prepare("SELECT setval('s', 5000)")
+    world.resume(3)
+    assert trio[2]("SET lock_timeout = 0", NEXT) == [5001]
+
+
+def test_a_block_outlasts_its_lease_without_a_gap(world, trio) -> None:
+    world.wait(5)
+    assert [client(NEXT) for client in trio] == [[2], [66], [130]]
+
+
+def test_every_node_reads_the_last_value_that_was_used(trio) -> None:
+    for client in trio:
+        assert client("SELECT last_value FROM s") == client("SELECT last_value FROM pg_sequences") == [129]
+
+
+def test_a_new_increment_goes_on_from_the_last_value(trio) -> None:
+    trio[0].prepare("ALTER SEQUENCE s INCREMENT 10")
+    assert trio[1](NEXT) == [139]
+
+
+def test_one_node_does_not_take_all_values_of_a_short_sequence(trio) -> None:
+    trio[0].prepare("ALTER SEQUENCE s MAXVALUE 20 RESTART")
+    assert sorted(client(NEXT)[0] for client in trio * 6) == list(range(1, 19))
+
+
+@pytest.mark.parametrize("stored", [0, 64, [3, 1, True], [5, 0, False]])
+def test_counters_of_earlier_versions_keep_their_meaning(stored) -> None:
+    sequence = SequenceDesc(1, 1, 1, "s", start=10, increment=2)
+    taken, shift = (stored, 0) if isinstance(stored, int) else stored[:2]
+    data = msgspec.msgpack.encode(stored)
+    counter = Counter.decode(sequence, data)
+    assert counter.next_values(sequence, 1)[0] == 10 + shift + 2 * taken
+    assert counter.encode(sequence, 3) == data

@@ -1,0 +1,30 @@
+"""Carries the questions about sequences' blocks between nodes (`txndb.sql.exec.sequencecache.Peers`)."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from txndb.cluster.role import NodeRole
+from txndb.ids import NodeId
+from txndb.sql.exec.sequencecache import BlockQuestion, BlockUse, SequenceCache
+
+SUBJECT: Final = "sequence blocks"
+_ANSWER: Final[Any] = list[BlockUse | None]
+
+
+class SequencePeers:
+    """Connects a node's `SequenceCache` to those of the other nodes."""
+
+    def __init__(self, node: NodeRole, cache: SequenceCache) -> None:
+        self._node = node
+        node.questions.answer(SUBJECT, BlockQuestion, cache.answer)
+
+    def members(self) -> list[int]:
+        """The ids of all nodes of the cluster."""
+        return [member.node for member in self._node.all_members()]
+
+    async def ask(self, node: int, question: BlockQuestion) -> list[BlockUse | None] | None:
+        """A node's answer. One that is taken to be down is not asked."""
+        if node not in self._node.live_peers:
+            return None
+        return await self._node.questions.ask(NodeId(node), SUBJECT, question, _ANSWER)

@@ -1,0 +1,76 @@
+"""Makes side effects happen once for each row, and only for rows that are consumed.
+
+Operators evaluate an expression for a whole batch. That is wrong for `WHERE pg_try_advisory_lock(id) LIMIT 1`, which
+must stop at the first lock, and for `SELECT currval('s') FROM (SELECT nextval('s') FROM t) q`, which must alternate.
+Such an operator gets its input one row at a time. Batches stay whole where every row is consumed and no other effect
+can tell, as for the serial column of an INSERT.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import Any
+
+from txndb.sql.exec.context import ExecContext
+from txndb.sql.exec.operators.base import Operator, Rows, Singly
+from txndb.sql.plan.calls import has_side_effects
+from txndb.sql.plan.expr import Bound
+from txndb.sql.plan.physical import Plan
+
+
+class Effects:
+    """Tracks side effects while the operators of one plan are built, inputs first."""
+
+    def __init__(self, plan: Plan | None = None) -> None:
+        self.possible = plan is not None and (plan.has_effects or plan.may_write)
+        self.count = 0
+        """The number of operators with side effects that were built so far."""
+        self._always = plan is not None and plan.may_write
+        self._on_demand = plan is not None and (plan.kind == "SELECT" or plan.may_write)
+        """Whether the consumer of the operator that is being built may stop early, or observe its effects."""
+
+    def below(self, build: Callable[[], Operator], *, on_demand: bool) -> Operator:
+        """Build the input of an operator that may stop early, as LIMIT does, or never does, as a sort."""
+        before, self._on_demand = self._on_demand, on_demand or self._always
+        built = build()
+        self._on_demand = before
+        return built
+
+    def note(self, exprs: Iterable[Bound]) -> bool:
+        """Count an operator if its expressions have side effects. Returns whether it must go row by row for them."""
+        found = self.possible and has_side_effects(exprs)
+        self.count += found
+        return found and self._on_demand
+
+    def input_of(self, exprs: Iterable[Bound], build: Callable[[], Operator]) -> Operator:
+        """Build the input of an operator that evaluates `exprs` for each row."""
+        outside = self.count
+        singly = self.note(exprs)
+        inside = self.count
+        observed = self._on_demand or inside > outside
+        built = self.below(build, on_demand=observed)
+        return Singly(built) if singly or (observed and self.count > inside) else built
+
+
+class SharedOnDemand(Operator):
+    """A CTE with side effects. Its rows are made as far as its most advanced reader has come."""
+
+    __slots__ = ("input", "number")
+
+    def __init__(self, input_: Operator, number: int) -> None:
+        self.input = input_
+        self.number = number
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        made: list[Any] = x.shared.setdefault(self.number, [])
+        if not made:
+            made.append(self.input.batches(x))  # the batches follow it
+        at = 1
+        while True:
+            if at == len(made):
+                if (batch := await anext(made[0], None)) is None:
+                    return
+                x.hold(len(batch))
+                made.append(batch)
+            yield made[at]
+            at += 1

@@ -1,0 +1,307 @@
+"""The counters of sequences, and the blocks of values that each node takes from them.
+
+A node takes a block in a transaction of its own, so that `nextval` rarely touches the counter. Values are unique and
+have gaps. setval() must reach the blocks too, so a block is leased:
+
+1. The counter lists the nodes that may hold a block. A node uses its block for `LEASE_US`, counted from before its last
+   locking read of the counter that listed it.
+2. setval() locks the counter, which stops new blocks and renewals. It then recalls the blocks. If a listed node does
+   not answer, it waits until that node's lease must have ended. Only then does it write.
+
+So no value from before a setval() is handed out after it has returned. Until cluster version 4 a counter has no such
+list, and setval() reaches only the block of its own node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
+from txndb.txn.api import KV, Lock, Txn
+from txndb.txn.recovery import gather
+from txndb.txn.run import run
+
+T = TypeVar("T")
+
+LEASES_VERSION: Final = 4
+LEASE_US: Final = 2_000_000
+LEASE_WAIT_S: Final = 2.5
+"""The wait for a silent node's lease. It allows for clocks that run at different speeds."""
+BLOCK_NUMBERS: Final = 64
+ROWID_BLOCK: Final = 1024
+BLOCK_GROWTH_MAX: Final = 128
+USED_QUICKLY_US: Final = 100_000
+"""A block that is used up within this time is followed by one of twice its size."""
+SHARES: Final = 16
+"""A block takes at most this fraction of the values that are left, so that other nodes still get some."""
+ROWIDS: Final = 0
+"""The key of the hidden row ids among the sequences' ids."""
+
+
+class Counter(msgspec.Struct, frozen=True):
+    """A sequence's stored state. `last_value` is the end of the last block that was taken."""
+
+    last_value: int
+    is_called: bool
+    holders: tuple[int, ...] | None = ()
+    """The nodes that may hold a block, the latest last. None: the counter is stored in the format of version 3."""
+
+    @staticmethod
+    def decode(sequence: SequenceDesc, data: bytes) -> Counter:
+        """Read any format. Up to version 3 a counter is `taken` or [taken, shift, called], and stands for the values
+        start + shift + n * increment, of which those before n = taken are gone."""
+        found = msgspec.msgpack.decode(data)
+        if isinstance(found, dict):
+            return msgspec.convert(found, Counter)
+        taken, shift, called = (found, 0, found > 0) if isinstance(found, int) else found
+        step, low, high = sequence.increment, sequence.lowest, sequence.max_value
+        value = sequence.start + shift + (taken - called) * step
+        beyond = value - high if step > 0 else low - value
+        if sequence.cycle and beyond > 0:
+            in_a_round = (high - low) // abs(step) + 1
+            value = (low if step > 0 else high) + (beyond - 1) // abs(step) % in_a_round * step
+        return Counter(max(low, min(value, high)), called, None)
+
+    def encode(self, sequence: SequenceDesc, version: int) -> bytes:
+        """What is stored. Members before version 3 know plain numbers only, and go on with the next of those."""
+        if self.holders is not None:
+            return msgspec.msgpack.encode(self)
+        steps, shift = divmod(self.last_value - sequence.start, sequence.increment)
+        taken = steps + self.is_called
+        if version < 3 or (not shift and self.is_called == (taken > 0)):
+            return msgspec.msgpack.encode(taken + bool(shift))
+        return msgspec.msgpack.encode((taken, shift, self.is_called))
+
+    def next_values(self, sequence: SequenceDesc, count: int) -> range:
+        """The next block, of at most `count` values. Raises 2200H at the end of a sequence without CYCLE."""
+        step = sequence.increment
+        near, far = (sequence.lowest, sequence.max_value)[:: 1 if step > 0 else -1]
+        first = self.last_value + step * self.is_called
+        if (far - first) * step < 0:
+            if not sequence.cycle:
+                which = "maximum" if step > 0 else "minimum"
+                raise sql_error(
+                    "2200H", f'nextval: reached {which} value of sequence "{sequence.name}" ({far})'
+                )
+            first = near
+        count = max(1, min(count, (far - first) // step // SHARES))
+        return range(first, first + count * step, step)
+
+
+class BlockUse(NamedTuple):
+    """The last value that a node has handed out of a block, and the block's last value."""
+
+    last_used: int
+    last_taken: int
+
+
+class BlockQuestion(msgspec.Struct, frozen=True, array_like=True):
+    """Asks a node how far it has used its blocks of some sequences. With `recall` it drops them."""
+
+    sequence_ids: list[int]
+    recall: bool
+
+
+class Peers(Protocol):
+    """The other nodes."""
+
+    def members(self) -> list[int]:
+        """The ids of all nodes of the cluster."""
+
+    async def ask(self, node: int, question: BlockQuestion) -> list[BlockUse | None] | None:
+        """A node's answer, or None if it gives none."""
+
+
+class _Block:
+    """What a node has of one sequence."""
+
+    __slots__ = ("definition", "growth", "lease_end_us", "lock", "recalls", "taken_us", "used", "values")
+
+    def __init__(self) -> None:
+        self.values = range(0)
+        self.used = 0
+        self.definition: tuple[object, ...] = ()
+        """The options of the sequence by which the values were computed."""
+        self.lease_end_us = self.taken_us = self.recalls = 0
+        self.growth = 1
+        self.lock = asyncio.Lock()
+
+    def is_left(self, definition: tuple[object, ...]) -> bool:
+        return self.used < len(self.values) and definition == self.definition
+
+    def take(self) -> int:
+        self.used += 1
+        return self.values[self.used - 1]
+
+    def next_size(self, least: int, now_us: int) -> int:
+        quickly = bool(self.values) and now_us - self.taken_us < USED_QUICKLY_US
+        self.growth = min(2 * self.growth, BLOCK_GROWTH_MAX) if quickly else max(self.growth // 2, 1)
+        return least * self.growth
+
+
+def _definition(sequence: SequenceDesc) -> tuple[object, ...]:
+    return sequence.increment, sequence.min_value, sequence.max_value
+
+
+class SequenceCache:
+    """A node's blocks, shared by its sessions."""
+
+    def __init__(self, kv: KV, node: Callable[[], int], monotonic_us: Callable[[], int]) -> None:
+        self.peers: Peers | None = None
+        self._kv = kv
+        self._node = node
+        self._monotonic_us = monotonic_us
+        self._blocks: defaultdict[int, _Block] = defaultdict(_Block)
+
+    def cached_value(self, sequence: SequenceDesc) -> int | None:
+        """The next value, if that needs no waiting."""
+        block = self._blocks[sequence.id]
+        usable = block.is_left(_definition(sequence)) and self._monotonic_us() < block.lease_end_us
+        return block.take() if usable else None
+
+    async def next_value(self, sequence: SequenceDesc) -> int:
+        """The next value, after renewing the lease or taking a block."""
+        block, definition = self._blocks[sequence.id], _definition(sequence)
+        async with block.lock:
+            if (value := self.cached_value(sequence)) is not None:
+                return value
+            began_us, recalls = self._monotonic_us(), block.recalls
+            if not (
+                block.is_left(definition) and await self._is_listed(sequence) and block.is_left(definition)
+            ):
+                size = block.next_size(BLOCK_NUMBERS, began_us)
+                block.values = range(0)
+                values = await self._take_values(sequence, size)
+                if block.recalls != recalls:  # a setval() may have come after the block was taken
+                    return values[0]
+                block.values, block.used, block.definition = values, 0, definition
+                block.taken_us = self._monotonic_us()
+            block.lease_end_us = began_us + LEASE_US
+            return block.take()
+
+    def cached_rowid(self, least: int) -> int | None:
+        """The next hidden row id, if that needs no waiting. A block that is below `least` is not used."""
+        block = self._blocks[ROWIDS]
+        return block.take() if block.is_left(()) and block.values[block.used] >= least else None
+
+    async def next_rowid(self, least: int) -> int:
+        """The next hidden row id, after taking a block."""
+        block = self._blocks[ROWIDS]
+        async with block.lock:
+            while (rowid := self.cached_rowid(least)) is None:
+                size = block.next_size(ROWID_BLOCK, self._monotonic_us())
+                first = await take_block(self._kv, ROWID_KEY, size, 1)
+                block.values, block.used, block.taken_us = range(first, first + size), 0, self._monotonic_us()
+            return rowid
+
+    # --- counters
+
+    def _counter(self, sequence: SequenceDesc, data: bytes | None) -> Counter:
+        """The stored counter, in the format that the cluster's version allows."""
+        leased = self._kv.version_in_use >= LEASES_VERSION
+        if data is None:
+            return Counter(sequence.start, False, () if leased else None)
+        found = Counter.decode(sequence, data)
+        if leased and found.holders is None:
+            everyone = self.peers.members() if self.peers is not None else [self._node()]
+            return msgspec.structs.replace(found, holders=tuple(everyone))
+        return found
+
+    async def _locked(self, txn: Txn, sequence: SequenceDesc, lock: Lock) -> Counter:
+        return self._counter(sequence, *await txn.get([sequence_key(sequence.id)], lock))
+
+    async def _run(self, work: Callable[[Txn], Awaitable[T]]) -> T:
+        worn_out = "could not allocate from a counter: too much contention"
+        return await run(self._kv, work, attempts_max=BLOCK_ATTEMPTS_MAX, worn_out=worn_out)
+
+    async def _store(self, txn: Txn, sequence: SequenceDesc, counter: Counter) -> None:
+        txn.put(sequence_key(sequence.id), counter.encode(sequence, self._kv.version_in_use))
+        await txn.commit()
+
+    async def _take_values(self, sequence: SequenceDesc, count: int) -> range:
+        async def take(txn: Txn) -> range:
+            counter, me = await self._locked(txn, sequence, Lock.EXCLUSIVE), self._node()
+            values, holders = counter.next_values(sequence, count), counter.holders
+            if holders is not None:
+                holders = (*(node for node in holders if node != me), me)
+            await self._store(txn, sequence, Counter(values[-1], True, holders))
+            return values
+
+        return await self._run(take)
+
+    async def _is_listed(self, sequence: SequenceDesc) -> bool:
+        async def read(txn: Txn) -> bool:
+            holders = (await self._locked(txn, sequence, Lock.SHARED)).holders
+            await txn.commit()
+            return holders is None or self._node() in holders
+
+        return await self._run(read)
+
+    async def set(self, sequence: SequenceDesc, to: tuple[int, bool] | None = None) -> Counter:
+        """Recall all blocks, and set the counter to (last_value, is_called), or else back to the last value used."""
+
+        async def write(txn: Txn) -> Counter:
+            counter = await self._locked(txn, sequence, Lock.EXCLUSIVE)
+            clock = asyncio.get_running_loop().time
+            leases_end_s = clock() + LEASE_WAIT_S
+            holders = (self._node(),) if counter.holders is None else counter.holders
+            answers = await gather([self._ask(node, BlockQuestion([sequence.id], True)) for node in holders])
+            if None in answers:
+                await asyncio.sleep(leases_end_s - clock())
+            counter = _as_used(counter, answers[-1][0] if answers and answers[-1] else None)
+            made = Counter(
+                *(to or (counter.last_value, counter.is_called)), None if counter.holders is None else ()
+            )
+            await self._store(txn, sequence, made)
+            return made
+
+        return await self._run(write)
+
+    async def read(self, sequences: Sequence[SequenceDesc]) -> list[Counter]:
+        """The counters, with the last value that was used. Where the node that took the last block does not say which
+        that is, it is the end of the block."""
+        stored = (
+            await self._kv.snapshot().get([sequence_key(one.id) for one in sequences]) if sequences else []
+        )
+        counters = list(map(self._counter, sequences, stored))
+        places: dict[int, list[int]] = {}
+        for at, counter in enumerate(counters):
+            places.setdefault(counter.holders[-1] if counter.holders else self._node(), []).append(at)
+        for node, some in places.items():
+            uses = await self._ask(node, BlockQuestion([sequences[at].id for at in some], False))
+            for at, use in zip(some, uses or (), strict=False):
+                counters[at] = _as_used(counters[at], use)
+        return counters
+
+    # --- questions between nodes
+
+    async def _ask(self, node: int, question: BlockQuestion) -> list[BlockUse | None] | None:
+        if node == self._node():
+            return await self.answer(question)
+        return None if self.peers is None else await self.peers.ask(node, question)
+
+    async def answer(self, question: BlockQuestion) -> list[BlockUse | None]:
+        """Tell how far this node has used its blocks, and drop them if they are recalled."""
+        uses: list[BlockUse | None] = []
+        for block in map(self._blocks.get, question.sequence_ids):
+            uses.append(
+                BlockUse(block.values[block.used - 1], block.values[-1]) if block and block.values else None
+            )
+            if block and question.recall:
+                block.values = range(0)
+                block.recalls += 1
+        return uses
+
+
+def _as_used(counter: Counter, use: BlockUse | None) -> Counter:
+    """The counter without the unused end of its last block."""
+    if use is None or not counter.is_called or use.last_taken != counter.last_value:
+        return counter
+    return msgspec.structs.replace(counter, last_value=use.last_used)
