@@ -16,6 +16,8 @@ from txndb.sql.exec.codegen import (
     batch_filter,
     batch_project,
     batch_value,
+    bounded_project,
+    may_widen,
     row_condition,
     row_list,
     row_tuple,
@@ -42,7 +44,7 @@ from txndb.sql.exec.operators.window import Function, Window
 from txndb.sql.exec.program import make_program
 from txndb.sql.exec.table import TableCodec, table_codec
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import OUTER_PARAM, Bound, Col, Const, columns_of, is_volatile
+from txndb.sql.plan.expr import OUTER_PARAM, Bound, Case, Col, Const, Places, columns_of, is_volatile
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.types import group_key, sort_key
 from txndb.sql.types.core import BOOL
@@ -198,9 +200,8 @@ class Builder:
     def _project(self, node: ph.ProjectRows) -> ops.Operator:
         below = node.input
         if isinstance(below, ph.FilterRows) and not _is_gate(below) and not self.effects.possible:
-            made = batch_project(self.gen(below.input), node.exprs, below.conditions)
-            return ops.Project(self.build(below.input), made)
-        return ops.Project(self._input(below, node.exprs), batch_project(self.gen(below), node.exprs))
+            return _projection(self.build(below.input), self.gen(below.input), node.exprs, below.conditions)
+        return _projection(self._input(below, node.exprs), self.gen(below), node.exprs)
 
     def _limit(self, node: ph.LimitRows) -> ops.Operator:
         null = Const(BOOL, None)
@@ -257,17 +258,32 @@ class Builder:
         return made
 
     def _set_op(self, node: ph.SetOperation) -> ops.Operator:
+        left, right = self.build(node.left), self.build(node.right)
+        if node.op == "UNION" and node.all:
+            return ops.UnionAll(left, right)
         columns = {slot: column for column, slot in node.left.layout.items()}
-        keys = [Col(node.types[slot], columns[slot]) for slot in range(node.width)]
-        key = self.group_keys(node.left, keys)
-        return ops.SetOperation(node.op, node.all, self.build(node.left), self.build(node.right), key)
+        key = self.group_keys(node.left, [Col(node.types[slot], columns[slot]) for slot in range(node.width)])
+        if node.op == "UNION":
+            return Distinct(ops.UnionAll(left, right), key)
+        return ops.SetOperation(node.op, node.all, left, right, key)
+
+    def _hash_aggregate(self, node: ph.HashAggregate, below: ops.Operator) -> ops.Operator:
+        """Keys and arguments that may be wide are computed by a projection below, which bounds their batches."""
+        inputs = [*node.keys, *(e for a in node.aggregates for e in a.children())]
+        if any(map(may_widen, inputs)) and not any(
+            a.filter and is_volatile(a.filter) for a in node.aggregates
+        ):
+            exprs, projected = _over_projection(node)
+            below, node = _projection(below, self.gen(node.input), exprs), projected
+        return aggregate_operator(
+            self, node, below, self.group_keys(node.input, node.keys) if node.keys else None
+        )
 
     def _aggregate(self, node: ph.HashAggregate) -> ops.Operator:
-        key = self.group_keys(node.input, node.keys) if node.keys else None
         below = self.build(node.input)
         if isinstance(below, HashJoin) and not node.keys:
             below.unread = all(a.name == "count" and not a.args and a.filter is None for a in node.aggregates)
-        whole = aggregate_operator(self, node, below, key)
+        whole = self._hash_aggregate(node, below)
         scan = node.input
         if (
             isinstance(scan, ph.IndexScan)
@@ -385,6 +401,35 @@ class Builder:
             lock=inner.lock,
             locking=self._row_locking(inner),
         )
+
+
+def _projection(
+    below: ops.Operator, gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()
+) -> ops.Operator:
+    if any(map(may_widen, exprs)):
+        return ops.WideProject(below, bounded_project(gen, exprs, conditions))
+    return ops.Project(below, batch_project(gen, exprs, conditions))
+
+
+def _over_projection(node: ph.HashAggregate) -> tuple[list[Bound], ph.HashAggregate]:
+    """Split an aggregation into the expressions that it reads, and an aggregation of their values."""
+    exprs: list[Bound] = []
+    places = Places()
+
+    def column(expr: Bound, condition: Bound | None = None) -> Bound:
+        if condition is not None:  # The arguments are not evaluated for rows that FILTER drops.
+            expr = Case(expr.type, ((condition, expr),), Const(expr.type, None))
+        if places.add(expr):
+            exprs.append(expr)
+        return Col(expr.type, places[expr])
+
+    keys = tuple(map(column, node.keys))
+    aggregates = tuple(
+        a.with_children(tuple(column(e, None if e is a.filter else a.filter) for e in a.children()))
+        for a in node.aggregates
+    )
+    rows = ph.Physical(layout={at: at for at in range(len(exprs))}, width=len(exprs))
+    return exprs, msgspec.structs.replace(node, input=rows, keys=keys, aggregates=aggregates)
 
 
 def _used_slots(node: ph.IndexScan) -> frozenset[int] | None:

@@ -27,6 +27,7 @@ from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray
 from txndb.errors import InternalError, sql_error
 from txndb.sql.bridge import yield_point
+from txndb.sql.exec.sizes import BATCH_BYTES, value_bytes
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     And,
@@ -61,6 +62,7 @@ from txndb.sql.types.ordering import elements, group_key
 T = TypeVar("T")
 Row = tuple[Any, ...]
 Batch = Callable[[Sequence[Row], Sequence[Any], Any], list[Any]]
+BoundedBatch = Callable[[Sequence[Row], Sequence[Any], Any], tuple[list[Row], int]]
 warnings.filterwarnings("ignore", category=SyntaxWarning, module="<(expression|filter)>")
 """`5 IS NULL` becomes `5 is None`, which Python has an opinion of."""
 _PLACEHOLDER = re.compile(r"\{(\d+)\}")
@@ -459,9 +461,13 @@ class Codegen:
 
     # --- functions
 
-    def function(self, arguments: str, body: str) -> Any:
-        """Compile `def f(arguments): preamble; return body`."""
-        lines = [f"def f({arguments}):", *(f"    {line}" for line in self.preamble), f"    return {body}"]
+    def function(self, arguments: str, body: str, statements: Sequence[str] = ()) -> Any:
+        """Compile `def f(arguments): preamble; statements; return body`."""
+        lines = [
+            f"def f({arguments}):",
+            *(f"    {line}" for line in (*self.preamble, *statements)),
+            f"    return {body}",
+        ]
         yield_point(len(body) // 8)
         try:
             return define("\n".join(lines), self.namespace, "f")
@@ -625,6 +631,32 @@ def batch_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bou
     items = gen.items(exprs)
     tail = f" if {gen.condition(conditions)}" if conditions else ""
     made: Batch = gen.function("rows, p, ctx", f"[({items}) for r in rows{tail}]")
+    return made
+
+
+def may_widen(expr: Bound) -> bool:
+    """Whether the expression makes a new value that may be of any size."""
+    if isinstance(expr, Call) and expr.source == "{0}":
+        return may_widen(expr.args[0])
+    return not isinstance(expr, Col | Const | Param) and expr.type.length < 0 and expr.type.kind != "decimal"
+
+
+def bounded_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()) -> BoundedBatch:
+    """Like `batch_project`, but it stops at BATCH_BYTES of new values, and also returns how many rows it has read."""
+    sizes = [
+        f"len(row[{at}] or '')" if e.type.kind in ("str", "bytes") else f"{gen.bind(value_bytes)}(row[{at}])"
+        for at, e in enumerate(exprs)
+        if may_widen(e)
+    ]
+    statements = [
+        "made, size = [], 0",
+        "for count, r in enumerate(rows, 1):",
+        f"    if {gen.condition(conditions)}:",
+        f"        made.append(row := ({gen.items(exprs)}))",
+        *(f"        size += {size}" for size in sizes),
+        f"        if size >= {BATCH_BYTES}: return made, count",
+    ]
+    made: BoundedBatch = gen.function("rows, p, ctx", "made, len(rows)", statements)
     return made
 
 

@@ -49,7 +49,8 @@ from txndb.sql.plan.system_rows import scans_of_one
 T = TypeVar("T")
 
 _Change = Insert | Update | Delete | ChangeRowByRow | FamilyChange | FamilyChangeSingly
-SHORT_ROWS: Final = 1000
+SHORT_ROWS: Final = 10
+"""A result of this many rows is held whole, however wide they are."""
 
 
 class Executable:

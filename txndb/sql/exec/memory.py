@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from txndb.limits import NodeLimits
-from txndb.sql.exec.sizes import rows_bytes
+from txndb.sql.exec.sizes import BATCH_BYTES, value_bytes
 
 SPILL_BYTES_MIN: Final = 1024 * 1024
 """Who holds less keeps it, whatever others hold: a file for each few rows would help nobody."""
@@ -137,6 +137,7 @@ class Partitions:
         self._hold = hold
         self._level = level
         self._open: list[list[Any]] = [[] for _ in range(PARTITIONS)]
+        self._bytes = [0] * PARTITIONS
         self.refs: list[list[Ref]] = [[] for _ in range(PARTITIONS)]
 
     async def add(self, key: Any, row: Any) -> None:
@@ -144,9 +145,10 @@ class Partitions:
         number = hash((self._level, key)) % PARTITIONS
         part = self._open[number]
         part.append(row)
-        if len(part) >= PART_ROWS or (len(part) % 64 == 0 and rows_bytes(part) > SPILL_BYTES_MIN):
+        self._bytes[number] += value_bytes(row)
+        if len(part) >= PART_ROWS or self._bytes[number] >= BATCH_BYTES:
             self.refs[number].append(await self._hold.write(part))
-            self._open[number] = []
+            self._open[number], self._bytes[number] = [], 0
 
     async def finish(self) -> None:
         """Everything was added."""

@@ -6,15 +6,30 @@ from collections.abc import Sequence
 from sys import getsizeof
 from typing import Any, Final
 
+BATCH_BYTES: Final = 1024 * 1024
+"""An operator that makes new values ends its batch with the row that exceeds this size."""
 SAMPLE_ROWS: Final = 8
-"""Rows of a batch that are looked at."""
+"""Rows of a batch, or elements of a long array, that are looked at."""
+_SCALARS: Final = frozenset((int, str, bytes, float, bool, type(None)))
 
 
-def rows_bytes(rows: Sequence[Sequence[Any]]) -> int:
-    """The memory of a batch, by a few of its rows: their tuples and values."""
-    count = len(rows)
-    if not count:
+def value_bytes(value: Any) -> int:
+    """The memory of a value or a row, with what it contains."""
+    size = getsizeof(value)
+    if isinstance(value, tuple):
+        for field in value:
+            size += getsizeof(field) if type(field) in _SCALARS else value_bytes(field)
+    elif isinstance(value, list):
+        size += rows_bytes(value)
+    elif isinstance(value, dict):
+        size += rows_bytes(list(value.items()))
+    return size
+
+
+def rows_bytes(rows: Sequence[Any]) -> int:
+    """The memory of a batch, by a few of its rows. The last is always measured, for a wide row ends its batch."""
+    if not rows:
         return 0
-    sample = rows[:: count // SAMPLE_ROWS + 1]
-    size = sum([getsizeof(row) + sum(map(getsizeof, row)) for row in sample])
-    return size * count // len(sample)
+    others = len(rows) - 1
+    sample = rows[: others : others // SAMPLE_ROWS + 1]
+    return value_bytes(rows[-1]) + (sum(map(value_bytes, sample)) * others // len(sample) if others else 0)

@@ -341,7 +341,9 @@ def set_operation(
     if op == "EXCEPT":
         return SetOp(columns, op, every, inputs[0], set_operation(columns, "UNION", True, inputs[1:]))
     half = (len(inputs) + 1) // 2
-    left, right = (set_operation(columns, op, every, part) for part in (inputs[:half], inputs[half:]))
+    left, right = (
+        set_operation(columns, op, every or op == "UNION", part) for part in (inputs[:half], inputs[half:])
+    )
     return SetOp(columns, op, every, left, right)
 
 

@@ -215,6 +215,8 @@ class HashAggregate(Operator):
             size = (len(groups) - before) * (GROUP_BYTES + STATE_BYTES * len(self.specs))
             if self.keeps_values:
                 size += rows_bytes(batch)
+            elif len(groups) > before:  # A new group keeps its key, and min and max keep a value.
+                size += rows_bytes(batch) * (len(groups) - before) // len(batch)
             if hold.add(size) and self.key is not None and aside is None and not self.ordered:
                 aside = Partitions(hold, level)
             if self.ordered and len(groups) > 1:
@@ -344,8 +346,9 @@ class DigestedAggregate(Operator):
         with x.holding() as hold:
             async for answer in digests(x, spans, self.program(x.params, x.env)):
                 before = len(groups)
-                self._combine(groups, read_groups(answer))
-                if full := hold.add((len(groups) - before) * (GROUP_BYTES + STATE_BYTES * len(self.specs))):
+                self._combine(groups, found_groups := read_groups(answer))
+                each = GROUP_BYTES + STATE_BYTES * len(self.specs) + len(answer) // max(1, len(found_groups))
+                if full := hold.add((len(groups) - before) * each):
                     break
         if full:  # nothing was given yet: the rows themselves can be put aside
             groups.clear()

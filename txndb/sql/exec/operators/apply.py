@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.exec.codegen import Batch, Row
-from txndb.sql.exec.context import ExecContext
+from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
 from txndb.sql.exec.memory import Hold
 from txndb.sql.exec.operators.base import Operator, Rows
-from txndb.sql.exec.sizes import rows_bytes
+from txndb.sql.exec.sizes import BATCH_BYTES, rows_bytes, value_bytes
 from txndb.sql.plan.expr import Failure, MemberSet
 
 RUNS_WITHOUT_INDEX: Final = 1
@@ -118,13 +118,12 @@ class Apply(Operator):
         keyed = self.keyed
         with x.holding() as hold:
             async for batch in self.input.batches(x):
-                if keyed is not None and len(memo) + len(batch) > keyed.after:
+                if keyed is not None and (keyed in memo or len(memo) + len(batch) > keyed.after):
                     if (out := await self._by_key(keyed, x, hold, batch, memo)) is not None:
                         yield out
                         continue
                     keyed = None
-                out = await self._each(x, batch, memo)
-                if out:
+                async for out in self._each(x, hold, batch, memo):
                     yield out
 
     async def _by_key(
@@ -140,11 +139,14 @@ class Apply(Operator):
             hold.clear()
             return None
 
-    async def _each(self, x: ExecContext, batch: Rows, memo: dict[Any, Any]) -> Rows:
-        """Row by row."""
+    async def _each(
+        self, x: ExecContext, hold: Hold, batch: Rows, memo: dict[Any, Any]
+    ) -> AsyncIterator[Rows]:
+        """Row by row. The results of a correlated subquery are forgotten when they exceed the budget."""
         lateral = self.kind.startswith("lateral")
         keys = self.outer(batch, x.params, x.env) if self.outer is not None else [()] * len(batch)
         out: Rows = []
+        size = 0
         for row, key in zip(batch, keys, strict=True):
             token = _memo_key(key, self.forms)
             if token in memo and not self.again:
@@ -157,13 +159,22 @@ class Apply(Operator):
                         raise
                     value = memo[token] = Failure(error.code, error.message, error.detail, error.hint)
                 await x.give_way(1)
+                size += (added := value_bytes(value) + value_bytes(key))
+                if key and hold.add(added):
+                    memo.clear()
+                    hold.clear()
             if not lateral:
                 out.append((*row, value))
             elif value:
                 out += [(*row, *extra) for extra in value]
             elif self.kind == "lateral-left":
                 out.append((*row, *([None] * self.width)))
-        return out
+            if out and (size >= BATCH_BYTES or len(out) >= PAUSE_ROWS):
+                yield out
+                await x.give_way(len(out))
+                out, size = [], 0
+        if out:
+            yield out
 
     async def run_once(self, x: ExecContext, key: Row) -> Any:
         """The subplan's value for these outer values."""

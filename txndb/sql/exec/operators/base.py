@@ -1,7 +1,8 @@
 """Physical operators as running code: rows in batches, an operator pulls from the ones below.
 
 `collect` gives all rows at once and is what short plans use (few awaits); `batches` streams. An operator implements one
-and inherits the other. A batch is a list of tuples and is never changed by whoever receives it.
+and inherits the other. A batch is a list of tuples and is never changed by whoever receives it. An
+operator that makes new values bounds its batches by their bytes (`sizes.BATCH_BYTES`).
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from itertools import islice
 from typing import Any
 
 from txndb.errors import sql_error
-from txndb.sql.exec.codegen import Batch, Row
+from txndb.sql.exec.codegen import Batch, BoundedBatch, Row
 from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
 
 Rows = list[Row]
@@ -21,6 +22,11 @@ class Operator:
     """Base: at least one of the two is overridden."""
 
     __slots__ = ()
+
+    @property
+    def streams(self) -> bool:
+        """Whether it makes its rows batch by batch, so that `collect` would hold more of them than is needed."""
+        return type(self).batches is not Operator.batches
 
     async def collect(self, x: ExecContext) -> Rows:
         """All rows."""
@@ -32,8 +38,9 @@ class Operator:
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         """Rows in batches."""
         rows = await self.collect(x)
-        if rows:
-            yield rows
+        for at in range(0, len(rows), PAUSE_ROWS):
+            yield rows[at : at + PAUSE_ROWS]
+            await x.give_way(0)
 
     async def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
         """Rows in batches, without the first `skip`."""
@@ -80,8 +87,12 @@ class Filter(Operator):
         self.input = input_
         self.keep = keep
 
+    @property
+    def streams(self) -> bool:
+        return self.input.streams
+
     async def collect(self, x: ExecContext) -> Rows:
-        if type(self.input) is Singly:
+        if self.streams:
             return await super().collect(x)
         return await x.map(self.keep, await self.input.collect(x))
 
@@ -116,8 +127,12 @@ class Project(Operator):
         self.input = input_
         self.make = make
 
+    @property
+    def streams(self) -> bool:
+        return self.input.streams
+
     async def collect(self, x: ExecContext) -> Rows:
-        if type(self.input) is Singly:
+        if self.streams:
             return await super().collect(x)
         rows = await self.input.collect(x)
         made: Rows = await (x.call if len(rows) <= PAUSE_ROWS else x.map)(self.make, rows)
@@ -126,6 +141,24 @@ class Project(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         async for batch in self.input.batches(x):
             yield await x.call(self.make, batch)
+
+
+class WideProject(Operator):
+    """New rows whose values may be of any size: one batch of the input may become many."""
+
+    __slots__ = ("input", "make")
+
+    def __init__(self, input_: Operator, make: BoundedBatch) -> None:
+        self.input = input_
+        self.make = make
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        async for batch in self.input.batches(x):
+            while batch:
+                rows, count = await x.call(self.make, batch)
+                yield rows
+                if batch := batch[count:]:
+                    await x.give_way(PAUSE_ROWS)
 
 
 class Limit(Operator):
@@ -161,8 +194,23 @@ def check_bound(value: int | None, name: str) -> int | None:
     return value
 
 
+class UnionAll(Operator):
+    """The rows of one input, then those of the other."""
+
+    __slots__ = ("inputs",)
+
+    def __init__(self, *inputs: Operator) -> None:
+        self.inputs = inputs
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        for operator in self.inputs:
+            async for batch in operator.batches(x):
+                yield batch
+            await x.give_way(16)
+
+
 class SetOperation(Operator):
-    """UNION, INTERSECT, EXCEPT [ALL] of rows compared by key."""
+    """INTERSECT and EXCEPT [ALL] of rows compared by key."""
 
     __slots__ = ("all", "key", "left", "op", "right")
 
@@ -177,9 +225,6 @@ class SetOperation(Operator):
         left = await self.left.collect(x)
         right = await self.right.collect(x)
         x.hold(len(left) + len(right))
-        if self.op == "UNION":
-            rows = left + right
-            return rows if self.all else self._first(rows, x)
         counts: dict[Any, int] = {}
         for key in self.key(right, x.params, x.env):
             counts[key] = counts.get(key, 0) + 1
@@ -228,11 +273,6 @@ class Shared(Operator):
             rows = x.shared[self.number] = await self.input.collect(x)
             x.hold(len(rows))
         return rows
-
-    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        rows = await self.collect(x)
-        for at in range(0, len(rows), PAUSE_ROWS):
-            yield rows[at : at + PAUSE_ROWS]
 
 
 class Singly(Operator):

@@ -1,0 +1,82 @@
+"""Operators that make wide rows hold only a few of them at a time."""
+
+from __future__ import annotations
+
+import tracemalloc
+from pathlib import Path
+
+import pytest
+
+from tests.sql.harness import Database, rows, run_async
+from txndb.limits import NodeLimits
+from txndb.sql.exec.memory import Budget
+
+WIDTH, COUNT = 200_000, 600
+TOTAL = WIDTH * COUNT
+WIDE = f"rpad(g::text, {WIDTH}, 'x')"
+SERIES = f"generate_series(1, {COUNT}) g"
+ROWS = f"(SELECT g, {WIDE} AS x FROM {SERIES}) s"
+QUERIES = {
+    "projection": f"SELECT sum(length(x)) FROM {ROWS}",
+    "narrow rows first": f"SELECT sum(length(x)) FROM (SELECT repeat('x', {WIDTH} * (g > 0)::int) AS x"
+    f" FROM generate_series(-3000, {COUNT}) g) s",
+    "arrays": f"SELECT sum(length(x[1])) FROM (SELECT ARRAY[{WIDE}] AS x FROM {SERIES}) s",
+    "collected": f"SELECT sum(n) FROM unnest(ARRAY(SELECT length(x) FROM {ROWS})) n",
+    "aggregate argument": f"SELECT length(max({WIDE})) * count(*) FROM {SERIES}",
+    "group key": f"SELECT sum(n) FROM (SELECT {WIDTH} AS n FROM {SERIES} GROUP BY {WIDE}) s",
+    "subquery": f"SELECT sum(length((SELECT {WIDE}))) FROM {SERIES}",
+    "lateral": f"SELECT sum(length(x)) FROM {SERIES}, LATERAL (SELECT {WIDE} AS x) s",
+    "union all": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} UNION ALL SELECT '') u",
+    "union": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} UNION SELECT '') u",
+    "sort": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} ORDER BY -g) o",
+    "hash join": f"SELECT sum(length(x)) FROM generate_series(1, {COUNT}) h JOIN {ROWS} ON g = h",
+}
+
+
+class FileScratch:
+    """A scratch file, whose contents do not count as memory."""
+
+    def __init__(self, path: Path) -> None:
+        self._file = path.open("w+b")
+        path.unlink()
+
+    async def write(self, data: bytes) -> int:
+        at = self._file.seek(0, 2)
+        self._file.write(data)
+        return at
+
+    async def read(self, offset: int, size: int) -> bytes:
+        self._file.seek(offset)
+        return self._file.read(size)
+
+    def close(self) -> None:
+        self._file.close()
+
+
+async def _check(database: Database, sql: str) -> None:
+    session = await database.session()
+    tracemalloc.start()
+    try:
+        assert await rows(session, sql) == [(TOTAL,)]
+        assert tracemalloc.get_traced_memory()[1] < TOTAL * 3 // 4
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("name", QUERIES)
+def test_wide_rows_are_not_all_held_at_once(name: str, tmp_path: Path) -> None:
+    database = Database()
+    limits = NodeLimits(statement_memory_bytes=8_000_000)
+    database.services.budget = Budget(limits, lambda: FileScratch(tmp_path / "scratch"))
+    run_async(_check(database, QUERIES[name]))
+
+
+def test_the_wide_argument_of_an_aggregate_is_not_computed_for_rows_that_its_filter_drops() -> None:
+    async def run() -> None:
+        session = await Database().session()
+        sql = (
+            "SELECT string_agg(DISTINCT (6 / g)::text, ',') FILTER (WHERE g > 0) FROM generate_series(0, 3) g"
+        )
+        assert await rows(session, sql) == [("2,3,6",)]
+
+    run_async(run())
