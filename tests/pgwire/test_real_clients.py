@@ -157,3 +157,15 @@ def test_pgbench_in_all_modes(node_url: str) -> None:
     )
     assert psql(node_url, sums, "-A", "-t") == "t|t|40\n"
     psql(node_url, "DROP TABLE pgbench_accounts, pgbench_branches, pgbench_history, pgbench_tellers")
+
+
+def test_a_prepared_statement_takes_the_labels_that_another_session_has_changed(url: str) -> None:
+    with psycopg.connect(url, autocommit=True) as conn, psycopg.connect(url, autocommit=True) as other:
+        conn.execute("CREATE TYPE level AS ENUM ('low')")
+        assert conn.execute("SELECT %s::level", ["low"], prepare=True).fetchall() == [("low",)]
+        other.execute("ALTER TYPE level RENAME VALUE 'low' TO 'calm'")
+        assert conn.execute("SELECT %s::level", ["calm"], prepare=True).fetchall() == [("calm",)]
+        other.execute("ALTER TYPE level RENAME VALUE 'calm' TO 'quiet'")
+        with pytest.raises(psycopg.errors.InvalidTextRepresentation):
+            conn.execute("SELECT %s::level", ["calm"], prepare=True)
+        conn.execute("DROP TYPE level")

@@ -87,11 +87,12 @@ class Server(Protocol):
 class _Statement:
     """A prepared statement as the wire knows it."""
 
-    __slots__ = ("prepared", "sql")
+    __slots__ = ("prepared", "reads_names", "sql")
 
-    def __init__(self, sql: str, prepared: WirePrepared) -> None:
+    def __init__(self, sql: str, prepared: WirePrepared, reads_names: bool) -> None:
         self.sql = sql
         self.prepared = prepared
+        self.reads_names = reads_names
 
 
 class PgConnection:
@@ -349,10 +350,24 @@ class PgConnection:
         if len(prepared.param_oids) > bounds.parameters:
             self._session.close_prepared(name)
             raise LimitError(f"a statement may have at most {bounds.parameters} parameters")
-        self._statements[name] = _Statement(message.sql, prepared)
+        reads_names = self._server.shapes.any_bound(prepared.param_oids)
+        self._statements[name] = _Statement(message.sql, prepared, reads_names)
         self._out.append(backend.PARSE_COMPLETE)
 
-    def _on_bind(self, message: frontend.Bind) -> None:
+    def _on_bind(self, message: frontend.Bind) -> Awaitable[None] | None:
+        statement = self._statements.get(message.statement)
+        if statement is not None and statement.reads_names:
+            return self._bind_with_names(message)
+        self._bind(message)
+        return None
+
+    async def _bind_with_names(self, message: frontend.Bind) -> None:
+        """Labels and other names among the parameters mean what they do now, not what they did at Parse."""
+        assert self._session is not None
+        async with self._session.current_names():
+            self._bind(message)
+
+    def _bind(self, message: frontend.Bind) -> None:
         session = self._session
         assert session is not None
         statement = self._statements.get(message.statement)

@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from txndb.errors import InternalError, ProtocolError
@@ -78,6 +78,10 @@ class Shapes:
             tuple[Sequence[int], tuple[int, ...], str, str, object], tuple[Decoder, ...]
         ] = {}
 
+    def any_bound(self, oids: Iterable[int]) -> bool:
+        """Whether one of the types is written with names of a session's catalog."""
+        return any(map(self._types.bound, oids))
+
     def shape(
         self, sql: str, columns: Sequence[WireColumn], formats: tuple[int, ...], session: WireSession
     ) -> Shape:
@@ -93,7 +97,7 @@ class Shapes:
         shape = entry.shapes.get(key)
         if shape is None:
             shape = self._make(columns, formats, session)
-            if not any(self._types.bound(column.type_oid) for column in columns):
+            if not self.any_bound(column.type_oid for column in columns):
                 if len(entry.shapes) >= CACHE_ENTRIES_MAX:
                     entry.shapes.clear()
                 entry.shapes[key] = shape
@@ -144,7 +148,7 @@ class Shapes:
                     for oid, code, decoder in zip(oids, wide, made, strict=True)
                 ]
             decoders = tuple(made)
-            if not any(self._types.bound(oid) for oid in oids):
+            if not self.any_bound(oids):
                 if len(self._decoders) >= CACHE_ENTRIES_MAX:
                     self._decoders.clear()
                 self._decoders[key] = decoders

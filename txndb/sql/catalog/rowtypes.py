@@ -11,7 +11,15 @@ from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.types.core import ROW_TYPES, SqlType, format_type, name_user_type, type_by_oid, type_owner
+from txndb.sql.types.core import (
+    ROW_TYPES,
+    USER_TYPES,
+    SqlType,
+    format_type,
+    name_user_type,
+    type_by_oid,
+    type_owner,
+)
 
 Fields = tuple[tuple[str, SqlType], ...]
 
@@ -58,6 +66,15 @@ def stored_fields(catalog: Catalog, oid: int, within: tuple[int, ...] = ()) -> t
         )
         for c in attributes
     )
+
+
+def use_type(catalog: Catalog, oid: int) -> None:
+    """Note a user's type and those of its attributes as used (rule D9). A plan needs that for the values it reads,
+    because their labels and field names are looked up only while it runs."""
+    owner = catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
+    if isinstance(owner, TableDesc | ViewDesc | TypeDesc):
+        for column in owner.columns:
+            use_type(catalog, column.type_oid)
 
 
 def find_row_type(catalog: Catalog, info: SessionInfo, parts: Sequence[str]) -> SqlType | None:

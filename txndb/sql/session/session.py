@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Final, Protocol
 
@@ -343,6 +344,10 @@ class Session:
         self.prepared.by_message.pop(name, None)
 
     # --- the extended protocol: portals
+
+    def current_names(self) -> AbstractAsyncContextManager[object]:
+        """Inside it, `env` looks names up in the catalog that the next statement would use."""
+        return self.context.looking(self.transactions.current)
 
     def bind(self, portal: str, prepared_name: str, params: Sequence[object] = ()) -> Portal:
         """A portal over a prepared statement, with parameters in internal representation."""
