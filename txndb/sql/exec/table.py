@@ -139,6 +139,11 @@ class IndexCodec:
             values = [v if v is None or form is None else form(v) for v, form in pairs]
         return values
 
+    def normalize_at(self, at: int, value: Any) -> Any:
+        """One value, which is not NULL, as the key column at that place holds it."""
+        value, form = _strip(value) if self.pads[at] else value, self.forms[at]
+        return value if form is None else form(value)
+
     @property
     def formed(self) -> bool:
         """Whether keys hold something else than the values themselves."""

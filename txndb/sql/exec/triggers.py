@@ -21,6 +21,8 @@ from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.exec.codegen import Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.deferred import Waiting
+from txndb.sql.exec.table import column_type
+from txndb.sql.plan.bodies import Declared
 from txndb.sql.types.nested.records import Record, class_of
 
 
@@ -100,6 +102,13 @@ class Triggers:
         self._keeps_rows = named and any(t.old_table or t.new_table for t in table.triggers)
         columns = [column for column in table.columns if not column.hidden]
         self._positions = [column.position for column in columns]
+        self._generated = {column.position for column in columns if column.generated is not None}
+        self._constrained = {
+            column.position: Declared(column_type(column), column.domain_id)
+            for column in columns
+            if (column.domain_id or column.fields) and column.generated is None
+        }
+        """The columns of domains: what a trigger puts there is tested, however it has made its row."""
         self._made = class_of(as_fields(columns))
 
     def _record(self, row: Row | None) -> Record | None:
@@ -131,6 +140,8 @@ class Triggers:
         """The row to write, or to delete; None if a trigger says to leave it."""
         if not self.before_rows:
             return new or old
+        if new is not None and self._generated:  # they are computed after the triggers
+            new = tuple(None if at in self._generated else value for at, value in enumerate(new))
         was, record = self._record(old), self._record(new)
         for trigger in self.before_rows:
             for firing in self._due((trigger,), record, was):
@@ -142,6 +153,9 @@ class Triggers:
             return old
         cells = list(new)
         for position, value in zip(self._positions, record, strict=True):
+            if value is not cells[position] and position in self._constrained:
+                declared = self._constrained[position]
+                self._routines.nesting.convert(value, declared.type, declared)
             cells[position] = value
         return tuple(cells)
 

@@ -233,6 +233,8 @@ class Subscript(Expr, frozen=True, eq=False):
 
     base: Expr
     index: Expr
+    enclosed: bool = False
+    """Whether it stands in parentheses. Further brackets then access its value, and add no dimension to it."""
 
 
 class Slice(Expr, frozen=True, eq=False):
@@ -241,6 +243,7 @@ class Slice(Expr, frozen=True, eq=False):
     base: Expr
     lower: Expr | None
     upper: Expr | None
+    enclosed: bool = False
 
 
 class FieldSelect(Expr, frozen=True, eq=False):

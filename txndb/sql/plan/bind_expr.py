@@ -427,7 +427,10 @@ class ExprBinder:
         result = {"exists": BOOL, "scalar": first}.get(kind)
         if result is None:
             result = array_of(first) if kind == "array" else first
-        return plan, self.apply(plan, inner, kind, result)
+        column = self.apply(plan, inner, kind, result)
+        if kind == "scalar":
+            self.st.domains[column.id] = self.st.domains.get(plan.columns[0].id, 0)
+        return plan, column
 
     def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
         """A subquery's plan, and its scope, which tells what it reads here."""
@@ -501,8 +504,22 @@ class ExprBinder:
             rows = RowQuery(self, self.values_of(node.left), node.query, node.pos)
             return rows.quantified(node.op, every=node.quantifier == "ALL")
         left = self.bind(node.left)
-        _, col = self.subquery(node.query, "array", node.pos)
-        return self._quantify(node.op, left, col, node.quantifier == "ALL", node.pos)
+        plan, col = self.subquery(node.query, "array", node.pos)
+        every = node.quantifier == "ALL"
+        if not plan.columns[0].type.element:
+            return self._quantify(node.op, left, col, every, node.pos)
+        # Arrays make no array of arrays, so each travels as a row of one field.
+        call = self._element_test(node.op, left, plan.columns[0], node.pos)
+        row = MakeArray(row_type([(call.args[1].type, "f1")]), call.args[1:])
+        members, outer = self.st.new_col(row.type, "rows"), self.applies[-1][3]
+        self.applies[-1] = (
+            members,
+            Project((self.st.new_col(row.type, "row"),), plan, (row,)),
+            "list",
+            outer,
+        )
+        compare = partial(_with_only_field, fns.plain_callable(call))
+        return Quantified(BOOL, call.args[0], members, compare, node.op, every)
 
     def _quantified_array(self, node: ast.QuantifiedArray) -> Bound:
         return self._quantify(
@@ -510,7 +527,6 @@ class ExprBinder:
         )
 
     def _quantify(self, op: str, left: Bound, array: Bound, every: bool, position: int) -> Bound:
-        names = {"LIKE": "~~", "ILIKE": "~~*", "NOT LIKE": "!~~", "NOT ILIKE": "!~~*"}
         if array.type.oid == UNKNOWN.oid:
             base = left.type if left.type.oid != UNKNOWN.oid else TEXT
             array = coerce(self.st, array, array_of(base.base), "i", position=position)
@@ -518,7 +534,15 @@ class ExprBinder:
         if element is None:
             raise sql_error("42809", "op ANY/ALL (array) requires array on right side", position=position)
         probe = Col(element, -1)
-        call = self.operator(names.get(op, op), left, probe, position)
+        call = self._element_test(op, left, probe, position)
+        if call.args[1] != probe:
+            array = coerce(self.st, array, array_of(call.args[1].type.base), "i", position=position)
+        return Quantified(BOOL, call.args[0], array, fns.plain_callable(call), op, every)
+
+    def _element_test(self, op: str, left: Bound, element: Bound, position: int) -> Call:
+        """The comparison that ANY or ALL makes with each element."""
+        names = {"LIKE": "~~", "ILIKE": "~~*", "NOT LIKE": "!~~", "NOT ILIKE": "!~~*"}
+        call = fns.without_time_zone(self.st, self.operator(names.get(op, op), left, element, position))
         if not isinstance(call, Call) or len(call.args) != 2:
             raise FeatureNotSupportedError(
                 "this operator with ANY or ALL is not supported", position=position
@@ -527,9 +551,7 @@ class ExprBinder:
             raise sql_error(
                 "42809", "op ANY/ALL (array) requires operator to yield boolean", position=position
             )
-        if call.args[1] != probe:
-            array = coerce(self.st, array, array_of(call.args[1].type.base), "i", position=position)
-        return Quantified(BOOL, call.args[0], array, fns.plain_callable(call), op, every)
+        return call
 
     # --- constructors and conditionals
 
@@ -783,7 +805,7 @@ class ExprBinder:
 
         def body(left: Bound) -> Bound:
             equal = self.operator("=", left, right, node.pos)
-            value = equal.args[0] if isinstance(equal, Call) and left.type.oid == UNKNOWN.oid else left
+            value = left if left.type.kind == "record" else equal.children()[0]  # as the operator takes it
             return Case(value.type, ((equal, Const(value.type, None)),), value)
 
         return _named(first, body)
@@ -795,6 +817,10 @@ class ExprBinder:
         less = self.operator("<", probe, probe, node.pos)
         assert isinstance(less, Call)
         return Extreme(args[0].type, tuple(args), name == "greatest", fns.binary_callable(self.st, less))
+
+
+def _with_only_field(compare: Callable[[Any, Any], Any], value: Any, row: tuple[Any]) -> Any:
+    return None if row[0] is None else compare(value, row[0])
 
 
 def _named(value: Bound, make: Callable[[Bound], Bound]) -> Bound:

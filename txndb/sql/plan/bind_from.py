@@ -10,6 +10,7 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.families import members_of
 from txndb.sql.catalog.rights.acls import SELECT
+from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
@@ -238,6 +239,8 @@ def make_scan(st: Statement, table: TableDesc, alias: str) -> Scan:
     for column, col in zip(table.columns, cols, strict=True):
         if not column.hidden:
             st.origins[col.id] = (table.id, column.position + 1)
+            st.domains[col.id] = column.domain_id
+            use_type(st.catalog, column.type_oid)
     held: tuple[tuple[Col, Bound], ...] = ()
     if any(column.hidden and column.generated is not None for column in table.columns):
         held = _held(st, table, cols)
@@ -315,6 +318,7 @@ def _common_rows(binder: QueryBinder, common: Common, position: int) -> tuple[Lo
     st.origins |= {
         c.id: st.origins[o.id] for c, o in zip(columns, plan.columns, strict=True) if o.id in st.origins
     }
+    st.domains |= {c.id: st.domains.get(o.id, 0) for c, o in zip(columns, plan.columns, strict=True)}
     return Shared(columns, plan, number), names
 
 

@@ -9,13 +9,14 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.sql.catalog.descriptors import ROWID, FunctionDesc, TableDesc
-from txndb.sql.catalog.rowtypes import fields_of
+from txndb.sql.catalog.descriptors import ROWID, FunctionDesc
+from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.coerce import coerce, type_display
-from txndb.sql.plan.domains import find_domain
-from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, SetCall, walk
+from txndb.sql.plan.domains import domain_of
+from txndb.sql.plan.expr import Bound, Call, Each, MakeArray, Operand, SetCall, walk
+from txndb.sql.plan.fields import field_at
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.plan.kept import parse_expression
 from txndb.sql.plan.overloads import Overload, choose_overload, concrete_types, visible_functions
@@ -79,7 +80,7 @@ def bind_routine(
     args = [binder.bind(arg) for arg in nodes]
     actual = [arg.type for arg in args]
     found = choose_overload(
-        st, node, actual, [_domain_of(st, *pair) for pair in zip(nodes, args, strict=True)]
+        st, node, actual, [domain_of(st, *pair) for pair in zip(nodes, args, strict=True)]
     )
     spelled = f"{'.'.join(node.name)}({', '.join(map(type_display, actual))})"
     if found is None and (procedure or not node.over):
@@ -101,16 +102,6 @@ def bind_routine(
     if function.aggregate or (node.pos and st.demands.kept_uses is None):  # the others when they are called
         st.demands.functions.append(function)
     return _call(binder, node, function, found, args, defined)
-
-
-def _domain_of(st: Statement, node: ast.Expr, bound: Bound) -> int:
-    """The domain that an argument is cast to, or that its column has."""
-    if isinstance(node, ast.Cast):
-        domain = find_domain(st, node.type.parts, node.type.pos)
-        return domain.id if domain is not None else 0
-    table_id, number = st.origins.get(bound.id, (0, 0)) if isinstance(bound, Col) else (0, 0)
-    table = st.catalog.by_id(table_id) if table_id else None
-    return table.column_at(number - 1).domain_id if isinstance(table, TableDesc) and number > 0 else 0
 
 
 def _call(
@@ -140,6 +131,8 @@ def _call(
             )
             inputs.append(binder.in_domain(value, argument.domain_id))
     result = _defined(result_type(function, concrete), defined)
+    for declared in (function.result, *function.arguments):
+        use_type(st.catalog, declared.type_oid)
     outputs = [at for at, a in enumerate(function.arguments) if function.procedure and a.mode in "ob"]
     written = tuple(found.places.index(at) if at in found.places else -1 for at in outputs)
     routine = RoutineCall(
@@ -153,7 +146,7 @@ def _call(
     return _as_set(call, node) if function.returns_set else call
 
 
-def _as_set(call: Call, node: ast.FunctionCall) -> SetCall:
+def _as_set(call: Bound, node: ast.FunctionCall) -> SetCall:
     """Of a call that gives a list of rows of one column."""
     return SetCall(call.type, CATALOG_ROWS, (call,), ((call.type, node.name[-1]),), node.pos)
 
@@ -187,7 +180,12 @@ def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | Non
     )
     args = (base, coerce(binder.st, text, type_by_oid(_POPULATING[name]), "i"))
     call = Call(result, name, args, fn, None, False, "s", "session")
-    return _as_set(call, node) if several else call
+    domain_id = domain_of(binder.st, node.args[0], base)
+    if not several:
+        return binder.in_domain(call, domain_id)
+    row = field_at(Operand(RECORD), 0, result)
+    tested = binder.in_domain(row, domain_id)
+    return _as_set(call if tested is row else Each(result, call, tested), node)
 
 
 def has_side_effects(exprs: Iterable[Bound]) -> bool:

@@ -41,7 +41,7 @@ from txndb.sql.types.datetime.interval import fields_typmod
 from txndb.sql.types.functions import resolve
 from txndb.sql.types.functions.extensions import EXTENSION_NAMES
 
-_MOMENTS = frozenset((1082, 1114, 1184, 1266, 3908, 3910, 3912, 4533, 4534, 4535))
+MOMENTS = frozenset((1082, 1114, 1184, 1266, 3908, 3910, 3912, 4533, 4534, 4535))
 """Dates, timestamps, their ranges and timetz: how they are read depends on the session and the time."""
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
 
@@ -87,7 +87,7 @@ def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, positio
     found = find_cast(source, target, _CONTEXTS[context])
     if found is None:
         raise _no_cast(source, target, context, position)
-    if isinstance(expr, Untyped) and (target.element or target.oid) in _MOMENTS and expr.position:
+    if isinstance(expr, Untyped) and (target.element or target.oid) in MOMENTS and expr.position:
         _note_moment(st, expr, target)
     if st.mentions is not None and isinstance(expr, Untyped) and target.oid >= USER_TYPES and expr.position:
         st.mentions.append((0, TypedConstant(target, expr.value, pos=expr.position)))

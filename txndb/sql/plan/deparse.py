@@ -123,9 +123,8 @@ def _unary(node: ast.Unary) -> str:
 
 def _accessed(node: ast.Expr) -> str:
     """What brackets are put to."""
-    return (
-        deparse(node) if isinstance(node, ast.Subscript | ast.Slice | ast.ColumnRef) else f"({deparse(node)})"
-    )
+    goes_on = isinstance(node, ast.Subscript | ast.Slice) and not node.enclosed
+    return deparse(node) if goes_on or isinstance(node, ast.ColumnRef) else f"({deparse(node)})"
 
 
 def _slice(node: ast.Slice) -> str:

@@ -41,6 +41,14 @@ def find_domain(st: Statement, parts: Sequence[str], position: int = 1) -> TypeD
     return None
 
 
+def domain_of(st: Statement, node: ast.Expr, bound: Bound) -> int:
+    """The domain that an expression is cast to, or that its column has; 0 for none."""
+    if isinstance(node, ast.Cast):
+        domain = find_domain(st, node.type.parts, node.type.pos)
+        return domain.id if domain is not None else 0
+    return st.domains.get(bound.id, 0) if isinstance(bound, Col) else 0
+
+
 def base_type(domain: TypeDesc) -> SqlType:
     """The type below a domain."""
     return type_by_oid(domain.base_oid).with_typmod(domain.typmod)

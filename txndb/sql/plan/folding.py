@@ -15,7 +15,7 @@ from txndb.sql.catalog.descriptors import AggregateDesc, Callee, FunctionDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.calls import CallBinder, RoutineCall
-from txndb.sql.plan.expr import Aggregate, Bound, Call, Col, Const, WindowCall, walk
+from txndb.sql.plan.expr import Aggregate, Bound, Call, Col, Const, WindowCall, columns_of, walk
 from txndb.sql.plan.functions import GATHER
 from txndb.sql.plan.overloads import concrete_types
 from txndb.sql.types import parse_text
@@ -88,18 +88,22 @@ def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Bound, apply:
     if not isinstance(call, Call) or not isinstance(function, FunctionDesc) or function.aggregate is None:
         return call
     args = tuple(arg.value if isinstance(arg, ast.NamedArg) else arg for arg in node.args)
+    known = len(binder.applies)
     gathered = binder.bind(replace(node, name=(GATHER,), args=args, variadic=False))
     if not isinstance(gathered, Aggregate | WindowCall):
         raise FeatureNotSupportedError(
             "a user's aggregate over an outer query's columns alone is not supported", position=node.pos
         )
+    # The arguments have been bound twice. The call's are kept, so the subqueries of the others must go.
+    gathered = replace(gathered, args=call.args)
+    binder.applies[known:] = [one for one in binder.applies[known:] if one[0].id in columns_of(gathered)]
     given = [arg.type.with_typmod(-1) for arg in call.args]
     state = concrete_types([one.type_oid for one in function.inputs], given)(function.aggregate.state_oid)
     folding = Folding(binder.st.catalog, function.aggregate, state, given, apply)
     return Call(
         folding.final.type,
         call.name,
-        (replace(gathered, args=call.args),),
+        (gathered,),
         folding,
         None,
         False,

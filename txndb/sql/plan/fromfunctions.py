@@ -13,6 +13,7 @@ from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.calls import RoutineCall, bind_routine
 from txndb.sql.plan.coerce import resolve_type_name
+from txndb.sql.plan.domains import find_domain
 from txndb.sql.plan.expr import Bound, Call, SetCall
 from txndb.sql.plan.fields import spread_rows
 from txndb.sql.plan.folding import called_id
@@ -57,14 +58,26 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
     plan: Logical = scan
     if exprs.applies:  # subqueries among the arguments run before
         plan = Project(columns, beside(st, exprs.take_applies(ValuesRows((), ((),))), scan), columns)
-    if defined is not None and _name(first) in ROW_FUNCTIONS:
-        return plan, [column.name for column in columns], alias
-    if defined is not None:
+    if defined is not None and _name(first) not in ROW_FUNCTIONS:
         if len(results) > 1 or results[0][0].oid != RECORD.oid:
             raise _needs_no_definitions(item)
         row = Call(defined, "defined", columns[:1], partial(_as_defined, defined))
         plan = Project((st.new_col(defined, alias), *columns[1:]), plan, (row, *columns[1:]))
-    return *spread_rows(st, plan, [column.name for column in columns]), alias
+    names = [column.name for column in columns]
+    if defined is None or _name(first) not in ROW_FUNCTIONS:
+        plan, names = spread_rows(st, plan, names)
+    return _in_domains(exprs, plan, item.definitions), names, alias
+
+
+def _in_domains(exprs: ExprBinder, plan: Logical, definitions: Sequence[ast.ColumnType]) -> Logical:
+    """Test the rows of a function against the domains that its column definition list names."""
+    values: list[Bound] = list(plan.columns)
+    for at, definition in enumerate(definitions):
+        domain = find_domain(exprs.st, definition.type.parts)
+        values[at] = exprs.in_domain(values[at], domain.id if domain is not None else 0)
+    if tuple(values) == plan.columns:
+        return plan
+    return Project(tuple(exprs.st.new_col(c.type, c.name) for c in plan.columns), plan, tuple(values))
 
 
 def _name(call: ast.FunctionCall | ast.SqlValueFunction) -> str:

@@ -104,6 +104,16 @@ def make_operator(st: Statement, name: str, left: Bound | None, right: Bound) ->
     )
 
 
+def without_time_zone(st: Statement, call: Bound) -> Bound:
+    """A comparison of a date or timestamp with a timestamptz as one of two timestamptz, which needs no session."""
+    if not (
+        isinstance(call, Call) and call.needs and call.type == BOOL and call.args[0].type.category == "D"
+    ):
+        return call
+    left, right = (coerce(st, arg, TIMESTAMPTZ, "i") for arg in call.args)
+    return make_operator(st, call.name, left, right)
+
+
 def plain_callable(call: Call) -> Callable[[Any, Any], Any]:
     """The operator as a function of two values of its arguments' types: for operands that are cast already."""
     if call.needs is not None:

@@ -329,6 +329,7 @@ class OutputColumn(msgspec.Struct, frozen=True):
     type: Any
     table_id: int = 0
     position: int = 0
+    domain_id: int = 0
 
 
 POLICY_CHECK: Final = "\0"

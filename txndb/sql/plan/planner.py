@@ -197,7 +197,8 @@ def output_columns(st: Statement, names: list[str], exprs: tuple[Bound, ...]) ->
     made = []
     for name, expr in zip(names, exprs, strict=True):
         table_id, number = st.origins.get(expr.id, (0, 0)) if isinstance(expr, Col) else (0, 0)
-        made.append(OutputColumn(name, expr.type, table_id, number))
+        domain_id = st.domains.get(expr.id, 0) if isinstance(expr, Col) else 0
+        made.append(OutputColumn(name, expr.type, table_id, number, domain_id))
     return tuple(made)
 
 

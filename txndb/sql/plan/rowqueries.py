@@ -83,7 +83,7 @@ class RowQuery:
 
 
 def _operator(st: Statement, op: str, pair: Sequence[Bound]) -> Call:
-    call = fns.make_operator(st, op, *pair)
+    call = fns.without_time_zone(st, fns.make_operator(st, op, *pair))
     assert isinstance(call, Call)
     return call
 

@@ -121,6 +121,8 @@ class Statement:
         """Volatile common tables that were bound; their place is their number."""
         self.origins: dict[int, tuple[int, int]] = {}
         """Column id -> (table id, column number from 1), for result descriptions."""
+        self.domains: dict[int, int] = {}
+        """Column id -> the domain of its values, or of their elements; 0 for none."""
         self.system_scans: list[tuple[VirtualTable, frozenset[int]]] = []
         """Each scan of a virtual table, with its column ids."""
 

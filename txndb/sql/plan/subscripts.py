@@ -1,7 +1,8 @@
 """`base[i]`, `base[l:u]` and assignment to them, of arrays and JSONB.
 
 Several pairs of brackets are one access: `a[1][2]` is an element of an array of two dimensions, `a[1]` of the same
-array is NULL, and beside a slice every single subscript `n` means `1:n`.
+array is NULL, and beside a slice every single subscript `n` means `1:n`. Parentheses end an access: `(a[2:3])[1]` is
+an element of the slice.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ Place = ast.Subscript | ast.Slice
 def _places(node: ast.Expr) -> tuple[ast.Expr, list[Place]]:
     """What is accessed, and the pairs of brackets from left to right."""
     found: list[Place] = []
-    while isinstance(node, ast.Subscript | ast.Slice):
+    while isinstance(node, ast.Subscript | ast.Slice) and not (found and node.enclosed):
         found.append(node)
         node = node.base
     return node, found[::-1]

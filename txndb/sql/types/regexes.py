@@ -435,14 +435,23 @@ def regex_no_imatch(value: str, pattern: str) -> bool:
 
 
 def similar_to_regex(pattern: str, escape: str = "\\") -> str:
-    """A SIMILAR TO pattern as an anchored regular expression."""
+    """A SIMILAR TO pattern as an anchored regular expression. Its only group is the part between two escaped double
+    quotes, before which as little as possible is matched."""
     if len(escape) > 1:
         hint = "Escape string must be empty or one character."
         raise sql_error("22025", "invalid escape string", hint=hint)
     out, at, in_bracket = ["^(?:"], 0, False
+    separators, quantifiers = [")(", ")(?:"], list[int]()
     while at < len(pattern):
         character = pattern[at]
-        if escape and character == escape:
+        if escape and not in_bracket and pattern.startswith(escape + '"', at):
+            if not separators:
+                raise sql_error("2200C", "SQL regular expression may not contain more than two separators")
+            at += 1
+            out.append(separators.pop(0))
+            for place in quantifiers if separators else ():
+                out[place] += "?"
+        elif escape and character == escape:
             at += 1
             out.append("\\" + pattern[at] if at < len(pattern) else "")
         elif in_bracket:
@@ -450,6 +459,8 @@ def similar_to_regex(pattern: str, escape: str = "\\") -> str:
             out.append("\\\\" if character == "\\" else character)
         else:
             in_bracket = character == "["
+            if character in "%*+":
+                quantifiers.append(len(out))
             out.append(_SIMILAR.get(character, character))
         at += 1
     return "".join(out) + ")$"

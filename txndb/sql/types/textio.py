@@ -54,7 +54,7 @@ _FLOAT: Final = re.compile(
     r"\s*+[+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\s*+\Z", re.ASCII
 )
 _FLOAT_SPECIAL: Final = {
-    "nan": float("nan"),
+    **dict.fromkeys(("nan", "+nan", "-nan"), float("nan")),
     "inf": float("inf"),
     "+inf": float("inf"),
     "infinity": float("inf"),

@@ -18,15 +18,19 @@ from txndb.lexical import IDENTIFIER
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.exec.ddl.context import DdlContext
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.tokens import with_strings
 from txndb.sql.plan.bind_dml import assign, bind_default, column_type, next_value_text, parse_expression
 from txndb.sql.plan.bind_expr import ExprBinder
+from txndb.sql.plan.coerce import MOMENTS, coerce
 from txndb.sql.plan.deparse import quote_literal
 from txndb.sql.plan.expr import Bound, Call, Col, Untyped, walk
 from txndb.sql.plan.logical import Logical
+from txndb.sql.plan.rules.fold_constants import fold
 from txndb.sql.plan.scope import Scope, Statement
+from txndb.sql.types.core import REG_OIDS, SqlType, element_of
 
 _SELECT: Final = "SELECT "
 DOTTED_NAME: Final = re.compile(rf"(?:{IDENTIFIER}\s*\.\s*)*({IDENTIFIER})")
@@ -93,8 +97,9 @@ def kept_generated(c: DdlContext, table: TableDesc, column: ColumnDesc) -> Colum
 def bind_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> Bound:
     """What a column is generated from, over the table's columns; refused where PostgreSQL does."""
     binder = check_binder(c, table, "column generation expressions")
-    bound = assign(binder.st, binder.bind(expr), column)
-    for node in walk(bound):
+    value = binder.bind(expr)
+    bound = assign(binder.st, value, column)
+    for node in walk(coerce(binder.st, value, column_type(column), "a")):
         if isinstance(node, Col):
             used = table.column_at(node.id)
             if used.generated is not None:
@@ -104,24 +109,33 @@ def bind_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: as
                     detail="A generated column cannot reference another generated column.",
                     position=_place_of(expr, used.name),
                 )
-        elif _may_change(node):
+        elif _may_change(c, node):
             raise sql_error("42P17", "generation expression is not immutable")
     return bound
 
 
-def _may_change(node: Bound) -> bool:
-    """A literal does not: one of a date or time is kept written out, and a label means one value."""
-    if not isinstance(node, Call) or node.volatility == "i":
+def _may_change(c: DdlContext, node: Bound) -> bool:
+    """Whether a node's value may depend on the session. A literal's does not if it is of a date or time, which is
+    stored written out, or a label, which means one value. The test of a domain changes no value."""
+    if not isinstance(node, Call) or node.volatility == "i" or node.name.startswith("domain"):
         return False
-    return not (node.cast and isinstance(node.args[0], Untyped) and node.type.category in "DTE")
+    return not (node.cast and isinstance(node.args[0], Untyped)) or _reads_session(c, node.type)
+
+
+def _reads_session(c: DdlContext, type_: SqlType, *, is_field: bool = False) -> bool:
+    """Whether a stored literal of a type may mean another value in another session."""
+    type_ = element_of(type_) or type_
+    if type_.oid in REG_OIDS or (is_field and type_.oid in MOMENTS):
+        return True
+    return any(_reads_session(c, field, is_field=True) for _, field in fields_of(c.catalog, type_))
 
 
 def bind_index_expression(c: DdlContext, table: TableDesc, expr: ast.Expr, what: str) -> Bound:
     """An expression, or the condition, of an index over the table's columns."""
     binder = check_binder(c, table, what)
     bound = binder.bind_condition(expr, "WHERE") if what == "index predicates" else binder.bind_known(expr)
-    for node in walk(bound):
-        if _may_change(node):
+    for node in walk(fold(bound)):
+        if _may_change(c, node):
             raise sql_error("42P17", f"functions in {what.removesuffix('s')} must be marked IMMUTABLE")
     return bound
 

@@ -7,8 +7,9 @@ from typing import Any, Final
 import msgspec
 
 from txndb.errors import sql_error
-from txndb.sql.parse import ast
+from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.precedence import Item
 from txndb.sql.parse.tokens import Token
 
 _TRIMS: Final = {"both": "btrim", "leading": "ltrim", "trailing": "rtrim", None: "btrim"}
@@ -158,6 +159,15 @@ def substring_from(
     reading: Reading, pos: int, text: ast.Expr, start: ast.Expr, count: ast.Expr | None
 ) -> ast.Expr:
     return _call(reading, pos, "substring", text, start, count)
+
+
+def substring_similar(
+    reading: Reading, pos: int, text: list[Item], similar: Token, rest: list[Item]
+) -> ast.Expr:
+    like = precedence.resolve([*text, precedence.infix("SIMILAR TO", similar.start + 1), *rest], reading.fail)
+    if not isinstance(like, ast.Like) or like.escape is None:
+        raise sql_error("42601", "SUBSTRING … SIMILAR needs ESCAPE", position=similar.start + 1)
+    return _call(reading, pos, "substring", like.arg, like.pattern, like.escape)
 
 
 def substring_for(

@@ -5,6 +5,8 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Final
 
+from msgspec.structs import replace
+
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.reading import Reading
@@ -54,7 +56,7 @@ def qualified_star(reading: Reading, pos: int, parts: list[str], _star: Token) -
 
 
 def parens(reading: Reading, pos: int, inner: ast.Expr) -> ast.Expr:
-    return inner
+    return replace(inner, enclosed=True) if isinstance(inner, ast.Subscript | ast.Slice) else inner
 
 
 def row_implicit(reading: Reading, pos: int, first: ast.Expr, rest: list[ast.Expr]) -> ast.Expr:

@@ -23,7 +23,7 @@ from txndb.sql.session.routines.nesting import Nesting
 from txndb.sql.session.routines.program import Planned, Program
 from txndb.sql.types import format_text
 from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
-from txndb.sql.types.nested.records import Record, class_of, type_of_record
+from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
 
 
 class Answer(NamedTuple):
@@ -245,7 +245,13 @@ class Activation:
 
     def result(self, value: Any, type_: SqlType) -> Any:
         """A value as the function returns it."""
-        return self.nesting.convert(value, type_, self.program.result)
+        row = self.nesting.convert(value, type_, self.program.result)
+        outputs = self.program.function.outputs
+        if row is not None and len(outputs) > 1:
+            for output, field, field_type in zip(outputs, row, field_types(row), strict=True):
+                if output.domain_id:
+                    self.nesting.convert(field, field_type, Declared(field_type, output.domain_id))
+        return row
 
 
 def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Any:

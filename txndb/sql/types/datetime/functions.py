@@ -121,8 +121,12 @@ def date_trunc_in_zone(field: str, stamp_us: int, zone_name: str) -> int:
 
 
 def _trunc_in_zone(field: str, stamp_us: int, zone: Zone) -> int:
-    local = date_trunc(field, calendar.to_zone(stamp_us, zone), _STAMPTZ)
-    return calendar.from_zone(local, zone)
+    """A unit below a day keeps the instant's own offset: an hour that occurs twice begins twice."""
+    local = calendar.to_zone(stamp_us, zone)
+    cut = date_trunc(field, local, _STAMPTZ)
+    if _FIXED_STEPS.get(_unit(field), DAY_US) < DAY_US:
+        return stamp_us - (local - cut)
+    return calendar.from_zone(cut, zone)
 
 
 def date_trunc_interval(field: str, span: Interval) -> Interval:

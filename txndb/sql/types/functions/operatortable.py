@@ -264,7 +264,7 @@ def _text_rows() -> Rows:
     yield "^@", OperatorRow((25, 25), _BOOL, str.startswith, "{0}.startswith({1})")
 
 
-def _as_text(sql_type: SqlType) -> tuple[Callable[..., str], str | None]:
+def as_text(sql_type: SqlType) -> tuple[Callable[..., str], str | None]:
     cast = find_cast(sql_type, TEXT, "explicit")
     if cast is None or cast.fn is None:
         return arrays.identity, None
@@ -272,14 +272,14 @@ def _as_text(sql_type: SqlType) -> tuple[Callable[..., str], str | None]:
 
 
 def _build_text_any(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    convert, needs = _as_text(arg_types[1])
+    convert, needs = as_text(arg_types[1])
     if needs:
         return (lambda ctx, a, b: strings.concatenate(a, convert(ctx, b))), needs
     return (lambda a, b: strings.concatenate(a, convert(b))), None
 
 
 def _build_any_text(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    convert, needs = _as_text(arg_types[0])
+    convert, needs = as_text(arg_types[0])
     if needs:
         return (lambda ctx, a, b: strings.concatenate(convert(ctx, a), b)), needs
     return (lambda a, b: strings.concatenate(convert(a), b)), None

@@ -21,7 +21,7 @@ from txndb.sql.types.datetime import clock, fromtemplate, interval, templates
 from txndb.sql.types.datetime import functions as datefns
 from txndb.sql.types.functions import arrays, extensions, jsonrows, searchrows
 from txndb.sql.types.functions import rare as rarefunctions
-from txndb.sql.types.functions.operatortable import OPERATORS
+from txndb.sql.types.functions.operatortable import OPERATORS, as_text
 from txndb.sql.types.functions.rare import DEGREE
 from txndb.sql.types.json import access as jsonaccess
 from txndb.sql.types.json import path as jsonpath
@@ -211,6 +211,7 @@ def _strings() -> Rows:
         yield name, FunctionRow((_BYTEA, _INT4), _BYTEA, strings.substring_bytes_from)
         yield name, FunctionRow((_BYTEA, _INT4, _INT4), _BYTEA, strings.substring_bytes)
     yield "substring", FunctionRow((_TEXT, _TEXT), _TEXT, regexfns.substring)
+    yield "substring", FunctionRow((_TEXT, _TEXT, _TEXT), _TEXT, regexfns.substring_similar)
     yield "position", FunctionRow((_TEXT, _TEXT), _INT4, strings.strpos)
     yield "position", FunctionRow((_BYTEA, _BYTEA), _INT4, strings.byte_position)
     yield "strpos", FunctionRow((_TEXT, _TEXT), _INT4, strings.strpos)
@@ -254,7 +255,7 @@ def _quoting_and_hashing() -> Rows:
     yield "quote_nullable", FunctionRow((_TEXT,), _TEXT, strings.quote_nullable, None, False)
     for name, quote in (("quote_literal", strings.quote_literal), ("quote_nullable", strings.quote_nullable)):
         strict = name == "quote_literal"
-        row = FunctionRow((_ANYELEMENT,), _TEXT, quote, None, strict, "s", None, _quoting(quote))
+        row = FunctionRow((_ANYELEMENT,), _TEXT, quote, None, strict, "i", None, _quoting(quote))
         yield name, row
     yield "concat", FunctionRow((), _TEXT, str, None, False, "s", None, _build_concat, _ANY)
     yield "concat_ws", FunctionRow((_TEXT,), _TEXT, str, None, False, "s", None, _build_concat_ws, _ANY)
@@ -280,8 +281,10 @@ def _outputs(arg_types: tuple[SqlType, ...]) -> Callable[[EvalContext, tuple[Any
 
 def _quoting(quote: Callable[..., str]) -> Build:
     def build(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-        render = _outputs(arg_types)
-        return (lambda ctx, value: quote(render(ctx, (value,))[0])), "session"
+        convert, needs = as_text(arg_types[0])
+        if needs:
+            return (lambda ctx, value: quote(None if value is None else convert(ctx, value))), needs
+        return (lambda value: quote(None if value is None else convert(value))), None
 
     return build
 

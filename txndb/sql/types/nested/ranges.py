@@ -270,11 +270,11 @@ def _of(low: Range, high: Range) -> str:
 
 
 def merge(a: str, b: str) -> str:
-    """range_merge: the least range that holds both."""
+    """range_merge: the least range that holds both. Of two equal bounds it has the second, as in PostgreSQL."""
     one, other = parts(a), parts(b)
     if one is None or other is None:
         return b if one is None else a
-    return _of(min(one, other, key=_low_key), max(one, other, key=_high_key))
+    return _of(min(other, one, key=_low_key), max(other, one, key=_high_key))
 
 
 def union(a: str, b: str) -> str:

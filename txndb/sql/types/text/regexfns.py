@@ -9,7 +9,7 @@ from typing import Final
 import regex
 
 from txndb.errors import sql_error
-from txndb.sql.types.regexes import Match, find, find_all
+from txndb.sql.types.regexes import Match, find, find_all, similar_to_regex
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
 
 _WHOLE: Final = 0
@@ -26,6 +26,11 @@ def substring(value: str, pattern: str) -> str | None:
     if found is None:
         return None
     return found[1] if found.re.groups else found[0]
+
+
+def substring_similar(value: str, pattern: str, escape: str) -> str | None:
+    """substring(value SIMILAR pattern ESCAPE escape)."""
+    return substring(value, similar_to_regex(pattern, escape))
 
 
 @lru_cache(maxsize=256)
