@@ -3,24 +3,15 @@
 from __future__ import annotations
 
 import gc
-import os
-import pwd
-import shutil
 import signal
-import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
+from tests.postgres import POSTGRES_BIN, temporary_postgres
 from txndb.testing.cluster import free_port as free_port
-
-POSTGRES_BIN = Path("/usr/lib/postgresql/15/bin")
-START_ATTEMPTS_MAX = 5
-BOUND_S = 60
 
 
 def pytest_configure() -> None:
@@ -63,29 +54,5 @@ def postgres_url() -> Iterator[str]:
     """A PostgreSQL of this test process; skips where it is not installed."""
     if not (POSTGRES_BIN / "initdb").exists():
         pytest.skip("PostgreSQL 15 is not installed (Debian: postgresql-15)")
-    home = Path(tempfile.mkdtemp(prefix="txndb-postgres-"))  # below a path that another user may enter
-    user = "postgres" if os.geteuid() == 0 else None  # the server refuses to run as root
-    if user is not None:
-        owner = pwd.getpwnam(user)
-        os.chown(home, owner.pw_uid, owner.pw_gid)
-    data = home / "data"
-
-    def run(*command: str | Path) -> int:
-        null = subprocess.DEVNULL
-        return subprocess.run(
-            command, user=user, cwd=home, timeout=BOUND_S, stdout=null, stderr=null
-        ).returncode
-
-    assert (
-        run(POSTGRES_BIN / "initdb", "-D", data, "-A", "trust", "-U", "root", "-N", "--locale=C.UTF-8") == 0
-    )
-    for _ in range(START_ATTEMPTS_MAX):  # it cannot choose a port itself, so another process may be faster
-        port = free_port()
-        options = f"-F -p {port} -k {home} -c listen_addresses=127.0.0.1 -c timezone=UTC"
-        if run(POSTGRES_BIN / "pg_ctl", "-D", data, "-w", "-o", options, "start") == 0:
-            break
-    else:
-        pytest.fail("PostgreSQL did not start")
-    yield f"postgresql://root@127.0.0.1:{port}/postgres"
-    run(POSTGRES_BIN / "pg_ctl", "-D", data, "-w", "-m", "immediate", "stop")
-    shutil.rmtree(home)
+    with temporary_postgres() as url:
+        yield url

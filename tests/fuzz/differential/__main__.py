@@ -1,0 +1,55 @@
+"""Runs a range of seeds: `python -m tests.fuzz.differential --seeds 1-500`. The exit status is 1 after a difference."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+from collections import Counter
+from contextlib import ExitStack
+from pathlib import Path
+
+from tests.fuzz.differential.servers import connect
+from tests.fuzz.differential.shrink import TRIES_MAX
+from tests.fuzz.differential.trial import Trial
+from tests.postgres import temporary_postgres
+from txndb.tools.localcluster import LocalCluster
+
+
+def _seeds(text: str) -> list[int]:
+    spans = [part.partition("-") for part in text.split(",")]
+    return [seed for first, _, last in spans for seed in range(int(first), int(last or first) + 1)]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Compare txndb with PostgreSQL on random statements.")
+    parser.add_argument("--seeds", type=_seeds, required=True, help="such as 7, 1-500 or 3,20-29")
+    parser.add_argument("--txndb", metavar="URL", help="a running txndb; by default one node is started")
+    parser.add_argument(
+        "--postgres", metavar="URL", help="a running PostgreSQL 15; by default one is started"
+    )
+    parser.add_argument(
+        "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"
+    )
+    options = parser.parse_args()
+    counts: Counter[str] = Counter()
+    different = []
+    with ExitStack() as stack:
+        postgres_url = options.postgres or stack.enter_context(temporary_postgres())
+        txndb_url = options.txndb
+        if not txndb_url:
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            txndb_url = stack.enter_context(LocalCluster(directory, 1)).nodes[0].url
+        servers = stack.enter_context(connect(postgres_url, txndb_url))
+        for seed in options.seeds:
+            if difference := Trial(servers, seed, counts).run():
+                different.append(seed)
+                print(f"-- seed {seed}: {difference.shrunk(servers, options.tries)}\n", flush=True)
+    for kind, count in counts.most_common():
+        print(f"{count:8} {kind}")
+    print(f"{len(different)} of {len(options.seeds)} seeds differ: {different}")
+    return 1 if different else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,214 @@
+"""Sends a statement to PostgreSQL and to txndb, and compares rows, column types, command tags and SQLSTATEs."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from itertools import zip_longest
+from typing import Final
+from urllib.parse import urlsplit
+
+import psycopg
+
+from tests.fuzz.differential.tree import Statement
+from tests.sql import wire
+
+SAME: Final = "same"
+FAILED: Final = "failed on both"
+EXCLUDED: Final = "excluded"
+RUNTIME_ERRORS: Final = ("0A", "21", "22", "23", "27", "44")
+"""The classes of SQLSTATE that may depend on a row. Which row or constraint fails first is open."""
+DEFINITION_ERRORS: Final = (*RUNTIME_ERRORS, "2B", "42", "55")
+
+# All that is excluded from the comparison. docs/sql.md states each of these differences. The patterns are matched
+# against the statement's first word, the SQLSTATE and the message of one server's error.
+FAILING_CONSTANT: Final = "PostgreSQL computes a failing constant that perhaps no row needs"
+BY_POSTGRES: Final = {
+    "PostgreSQL cannot alter what a view, a row type or a pending check uses": r"ALTER (0A000|55006) ",
+    "PostgreSQL tells a domain from its base type": r"\w+ 42(883|804|846) .*\b(positive|amount|word)\b",
+    "PostgreSQL has no hash or BRIN index for the type": r'CREATE 42704 .* access method "(brin|hash)"',
+    "PostgreSQL has an internal error": r"\w+ (XX000|42883 .*anyarray pg_catalog)",
+}
+BY_TXNDB: Final = {
+    "txndb refuses it": r"\w+ 0A000 ",
+    "txndb rejects a deferrable arbiter before a row needs it": r"INSERT 55000 ON CONFLICT does not support",
+}
+EXTENSIONS: Final = ("citext", "pg_trgm")
+_TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """What a server answered. A lost connection has the SQLSTATE 08006."""
+
+    error: str = ""
+    message: str = ""
+    tag: str = ""
+    types: tuple[int, ...] = ()
+    rows: tuple[tuple[str | None, ...], ...] = ()
+
+    def __str__(self) -> str:
+        return f"{self.error} {self.message}" if self.error else f"{self.tag} {self.types} {list(self.rows)}"
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """`kind` is SAME, FAILED or EXCLUDED, or says how the replies differ."""
+
+    kind: str
+    expected: Reply
+    actual: Reply
+    reason: str = ""
+    """Why it is excluded."""
+
+    @property
+    def differs(self) -> bool:
+        return self.kind not in (SAME, FAILED, EXCLUDED)
+
+
+def exclusion(patterns: dict[str, str], text: str, reply: Reply) -> str:
+    """Return why a reply excludes its statement from the comparison, or ""."""
+    line = f"{text.lstrip('(').split()[0]} {reply}"
+    return next(
+        (reason for reason, pattern in patterns.items() if reply.error and re.match(pattern, line)), ""
+    )
+
+
+def compare(statement: Statement, expected: Reply, actual: Reply) -> Verdict:
+    return Verdict(_kind(statement, expected, actual), expected, actual)
+
+
+def _kind(statement: Statement, expected: Reply, actual: Reply) -> str:
+    if expected.error or actual.error:
+        open_classes = (
+            DEFINITION_ERRORS if statement.defines else () if statement.one_error else RUNTIME_ERRORS
+        )
+        if expected.error == actual.error or {expected.error[:2], actual.error[:2]} <= set(open_classes):
+            return FAILED
+        return f"{actual.error or 'success'} instead of {expected.error or 'success'}"
+    # A type that is not built in has another OID on each server.
+    if any(a != b and a != wire.RECORD_OID for a, b in zip_longest(expected.types, actual.types)):
+        return "other column types"
+    arrange = tuple if statement.ordered else Counter
+    if arrange(expected.rows) != arrange(actual.rows):
+        return "other rows"
+    return SAME if expected.tag == actual.tag else "another command tag"
+
+
+class Session:
+    """A connection to one of the servers."""
+
+    def __init__(self, url: str) -> None:
+        self.client = wire.Client(url)
+
+    @property
+    def in_block(self) -> bool:
+        return self.client.connection.transaction_status != psycopg.pq.TransactionStatus.IDLE
+
+    def send(self, text: str, params: tuple[str | None, ...] = ()) -> Reply:
+        try:
+            outcome = self.client.run(
+                wire.Statement(0, text, params, "", ""), "extended" if params else "simple"
+            )
+        except psycopg.OperationalError as error:
+            return Reply("08006", str(error))
+        for answer in outcome.answers:
+            if answer.kind == "FATAL_ERROR":
+                return Reply(answer.error[0] or "08006", outcome.message)
+        last = outcome.answers[-1]
+        return Reply("", "", last.tag, tuple(column.type_oid for column in last.columns), last.rows)
+
+    def query(self, text: str) -> Sequence[Sequence[str | None]]:
+        """Return the rows of a statement that must succeed."""
+        reply = self.send(text)
+        assert not reply.error, f"{text}: {reply}"
+        return reply.rows
+
+    def begin(self) -> tuple[str, str]:
+        """Begin a step that can be undone. Return the statements that keep it and that undo it."""
+        if self.in_block:
+            self.send("SAVEPOINT step")
+            return "RELEASE step", "ROLLBACK TO step"
+        self.send("BEGIN")
+        return "COMMIT", "ROLLBACK"
+
+    def attempt(self, text: str, params: tuple[str | None, ...]) -> Reply:
+        """Send a statement. In a transaction block a savepoint keeps its failure from ending the block."""
+        if not self.in_block:
+            return self.send(text, params)
+        keep, undo = self.begin()
+        reply = self.send(text, params)
+        self.send(undo if reply.error else keep)
+        return reply
+
+
+class Servers:
+    """A database on each of the two servers."""
+
+    def __init__(self, postgres_url: str, txndb_url: str) -> None:
+        self._urls = (postgres_url, txndb_url)
+        self.postgres, self.txndb = map(Session, self._urls)
+
+    def close(self) -> None:
+        for session in (self.postgres, self.txndb):
+            session.client.connection.finish()
+
+    def reset(self) -> None:
+        """Begin again with a new session of txndb and an empty schema on both sides."""
+        self.txndb.client.connection.finish()
+        self.txndb = Session(self._urls[1])
+        self.postgres.send("ROLLBACK; RESET ALL")
+        for session in (self.postgres, self.txndb):
+            session.query("DROP SCHEMA IF EXISTS drawn CASCADE; CREATE SCHEMA drawn")
+            session.query(
+                "SET search_path = drawn, public; SET timezone = 'UTC'; SET statement_timeout = '20s'"
+            )
+        self.postgres.query("SET jit = off; SET lc_monetary = 'C'")
+
+    def run(self, statement: Statement) -> Verdict:
+        """Run a statement on both servers. If it is excluded from the comparison, it changes nothing on either."""
+        text, params = statement.written()
+        if text.startswith(_TRANSACTION_CONTROL):
+            return compare(statement, self.postgres.send(text), self.txndb.send(text))
+        if statement.lazy and (planned := self.postgres.attempt(f"EXPLAIN {text}", params)).error[:2] == "22":
+            return Verdict(EXCLUDED, planned, Reply(), FAILING_CONSTANT)
+        keep, undo = self.postgres.begin()
+        expected, actual = self.postgres.send(text, params), Reply()
+        reason = exclusion(BY_POSTGRES, text, expected)
+        if not reason:
+            actual = self.txndb.attempt(text, params)
+            reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
+        ended = self.postgres.send(undo if reason or expected.error else keep)
+        if reason:
+            return Verdict(EXCLUDED, expected, actual, reason)
+        return compare(statement, ended if ended.error else expected, actual)
+
+
+@contextmanager
+def _database(url: str) -> Iterator[str]:
+    """Create a database for this process, and yield its URL."""
+    name = f"differential_{os.getpid()}"
+    own = urlsplit(url)._replace(path=f"/{name}").geturl()
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute(f"CREATE DATABASE {name}")
+        try:
+            with psycopg.connect(own, autocommit=True) as inside:
+                for extension in EXTENSIONS:
+                    inside.execute(f"CREATE EXTENSION {extension}")
+            yield own
+        finally:
+            with suppress(psycopg.OperationalError):
+                connection.execute(f"DROP DATABASE {name}")
+
+
+@contextmanager
+def connect(postgres_url: str, txndb_url: str) -> Iterator[Servers]:
+    """Yield the two servers, each with a database that is dropped afterwards."""
+    with ExitStack() as stack:
+        servers = Servers(*(stack.enter_context(_database(url)) for url in (postgres_url, txndb_url)))
+        stack.callback(servers.close)
+        yield servers

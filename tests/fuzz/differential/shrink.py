@@ -1,0 +1,88 @@
+"""Shrinks a script whose last statement fails, as long as that still fails.
+
+Earlier statements, columns and clauses are left out, and expressions, sources and queries give way to a part of their
+own kind or to a constant. None of these steps opens an answer that SQL determined before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from tests.fuzz.differential.tree import CLAUSE, NOTHING, Constant, Node, Statement
+from tests.fuzz.differential.values import FAMILIES
+
+Script = Sequence[Statement]
+Fails = Callable[[Script], bool]
+TRIES_MAX: Final = 400
+
+
+def _descendants(node: Node) -> Iterator[Node]:
+    for part in node.parts:
+        yield part
+        yield from _descendants(part)
+
+
+def _simpler(node: Node) -> Iterator[Node]:
+    """Yield the tree with one branch cut, high branches first."""
+    if node.kind == CLAUSE:
+        yield NOTHING
+    elif node.kind and node.parts:
+        if node.kind in FAMILIES:
+            yield Constant(node.kind, FAMILIES[node.kind].types[0], value=FAMILIES[node.kind].values[0])
+        yield from (part for part in _descendants(node) if part.kind == node.kind)
+    for i, part in enumerate(node.parts):
+        for less in _simpler(part):
+            yield replace(node, parts=(*node.parts[:i], less, *node.parts[i + 1 :]))
+
+
+def _without_column(node: Node, name: str) -> Node:
+    if node.column == name:
+        return NOTHING
+    return replace(node, parts=tuple(_without_column(part, name) for part in node.parts))
+
+
+def _fewer_statements(script: Script, fails: Fails) -> Script:
+    """Leave out stretches before the last statement, long ones first."""
+    *earlier, last = script
+    length = len(earlier)
+    while length:
+        for end in range(len(earlier), 0, -length):
+            rest = [*earlier[: max(end - length, 0)], *earlier[end:]]
+            if fails([*rest, last]):
+                earlier = rest
+        length //= 2
+    return [*earlier, last]
+
+
+def _simplify(script: Script, i: int, fails: Fails) -> Script:
+    while True:
+        nodes = _simpler(script[i].node)
+        changed = ([*script[:i], replace(script[i], node=node), *script[i + 1 :]] for node in nodes)
+        shorter = next(filter(fails, changed), None)
+        if shorter is None:
+            return script
+        script = shorter
+
+
+def shrink(script: Script, fails: Fails, tries: int = TRIES_MAX) -> Script:
+    """Return the smallest failing script that was found within so many tries."""
+    left = iter(range(tries))
+
+    def still_fails(shorter: Script) -> bool:
+        return next(left, None) is not None and fails(shorter)
+
+    if script[-1].reads_only:  # trying another query needs no replay, and a simpler one needs fewer tables
+        script = _simplify(script, len(script) - 1, still_fails)
+    script = _fewer_statements(script, still_fails)
+    for i in reversed(range(len(script))):
+        script = _simplify(script, i, still_fails)
+    for name in sorted({node.column for statement in script for node in _descendants(statement.node)} - {""}):
+        narrower = [replace(statement, node=_without_column(statement.node, name)) for statement in script]
+        if still_fails(narrower):
+            script = narrower
+    literal = [replace(statement, bind=False) for statement in script]
+    if literal != script and still_fails(literal):
+        script = literal
+    return _fewer_statements(script, still_fails)

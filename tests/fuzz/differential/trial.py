@@ -1,0 +1,173 @@
+"""One seed: tables with rows, then queries, DML and schema changes in turn, until the servers differ."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Final
+
+from tests.fuzz.differential.ddl import Ddl
+from tests.fuzz.differential.queries import Queries
+from tests.fuzz.differential.schema import Table, read_tables
+from tests.fuzz.differential.servers import EXCLUDED, SAME, Servers, Verdict
+from tests.fuzz.differential.shrink import TRIES_MAX, Script, shrink
+from tests.fuzz.differential.tree import Node, Statement, sql
+from tests.fuzz.differential.values import COMMON, FAMILIES, TIME_ZONES, USER_TYPES
+
+ROUNDS: Final = 3
+QUERIES: Final = 8
+CHANGES: Final = 8
+INSERTS: Final = 9
+EMPTY: Final = "without rows"
+
+
+@dataclass
+class Difference(Exception):
+    """A script to whose last statement the servers reply differently."""
+
+    script: Script
+    verdict: Verdict
+
+    def __str__(self) -> str:
+        replies = (
+            f"-- PostgreSQL: {self.verdict.expected}"[:600],
+            f"-- txndb:      {self.verdict.actual}"[:600],
+        )
+        return "\n".join([self.verdict.kind, *map(str, self.script), *replies])
+
+    def shrunk(self, servers: Servers, tries: int = TRIES_MAX) -> Difference:
+        """Return the same kind of difference with a small script."""
+        verdict = self.verdict
+        loaded: Script | None = None
+
+        def fails(script: Script) -> bool:
+            nonlocal verdict, loaded
+            *earlier, last = script
+            if earlier != loaded:
+                loaded = None
+                servers.reset()
+                if any(servers.run(statement).differs for statement in earlier):
+                    return False
+            found = servers.run(last)
+            loaded = earlier if last.reads_only and found.actual.error[:2] not in ("08", "XX") else None
+            if found.kind == self.verdict.kind:
+                verdict = found
+            return found.kind == self.verdict.kind
+
+        # Earlier queries matter only if they have left a plan behind.
+        short = [*(statement for statement in self.script[:-1] if not statement.reads_only), self.script[-1]]
+        script = shrink(short if fails(short) else self.script, fails, tries)
+        return Difference(script, verdict)
+
+
+class Trial:
+    """Draws the statements of a seed and runs them. `counts` counts the verdicts, and the reasons of exclusions."""
+
+    def __init__(self, servers: Servers, seed: int, counts: Counter[str]) -> None:
+        self.servers = servers
+        self.rng = Random(seed)
+        self.counts = counts
+        self.writer = Ddl(self.rng, [*self.rng.sample(COMMON, 2), *self.rng.sample(sorted(FAMILIES), 2)])
+        self.script: list[Statement] = []
+
+    def run(self) -> Difference | None:
+        """Return the first difference, if there is one."""
+        self.servers.reset()
+        try:
+            self._set_up()
+            for _ in range(ROUNDS):
+                for _ in range(QUERIES):
+                    self._query()
+                self._changes()
+        except Difference as difference:
+            return difference
+        return None
+
+    def _check(self, statement: Statement) -> bool:
+        """Run a statement, and return whether it succeeded."""
+        verdict = self.servers.run(statement)
+        if verdict.differs:
+            raise Difference([*self.script, statement], verdict)
+        self.counts[verdict.kind] += 1
+        if verdict.kind == EXCLUDED:
+            construct = re.sub(r" (of|from) .*", " …", verdict.actual.message)
+            self.counts[f"{EXCLUDED}: {verdict.reason}{construct and ': '}{construct}"] += 1
+        elif verdict.kind == SAME and statement.reads_only and not verdict.expected.rows:
+            self.counts[EMPTY] += 1
+        self.script.append(statement)
+        return verdict.kind == SAME
+
+    def _read_tables(self) -> None:
+        self.writer.tables = read_tables(self.servers.postgres.query, self.writer.indexed)
+
+    def _define(self, *nodes: Node) -> None:
+        """Run statements that may change the schema."""
+        if any([self._check(Statement(node, defines=True)) for node in nodes]):
+            self._read_tables()
+
+    def _targets(self) -> list[Table]:
+        return [table for table in self.writer.tables if table.kind in "rp" and table.writable]
+
+    def _set_up(self) -> None:
+        for text in (f"SET timezone = '{self.rng.choice(TIME_ZONES)}'", *USER_TYPES.values()):
+            self._check(Statement(sql(text)))
+        for _ in range(self.rng.randint(2, 3)):
+            self._add_table()
+
+    def _add_table(self) -> None:
+        """Create a table and its rows. Some indexes are built before the rows, and some after."""
+        known = {table.name for table in self.writer.tables}
+        while not (new := [t for t in self.writer.tables if t.name not in known and not t.is_partition]):
+            self._define(*self.writer.create_table())
+        indexes_at = [self.rng.choice((0, INSERTS - 1, None)) for _ in range(2)]
+        for i in range(INSERTS):
+            self._define(*(self.writer.create_index(new[0]) for at in indexes_at if at == i))
+            self._check(replace(self.writer.insert(new[0]), bind=self.rng.random() < 0.5))
+
+    def _query(self) -> None:
+        """Send a query with literals and with bind parameters, and sometimes again with other constants."""
+        shape = self.rng.randrange(2**32)
+        query = Queries(self.writer.tables, Random(shape), self.rng).query()
+        self._check(query)
+        self._check(replace(query, bind=True))
+        if self.rng.random() < 0.3:
+            again = Queries(self.writer.tables, Random(shape), self.rng).query()
+            self._check(replace(again, bind=self.rng.random() < 0.5))
+
+    def _changes(self) -> None:
+        """Change rows and definitions, in a transaction block or each by itself, and compare all tables."""
+        block = self.rng.random() < 0.4
+        if block:
+            self._check(Statement(sql(self.rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED")))))
+        for _ in range(CHANGES):
+            undo = block and self.rng.random() < 0.15
+            if undo:
+                self._check(Statement(sql("SAVEPOINT s")))
+            self._change()
+            if block and self.rng.random() < 0.2:
+                self._query()
+            if undo:
+                self._roll_back_or_commit("ROLLBACK TO s")
+        if block:
+            self._roll_back_or_commit(self.rng.choice(("COMMIT", "COMMIT", "ROLLBACK")))
+        self._compare(self.writer.tables)
+
+    def _roll_back_or_commit(self, text: str) -> None:
+        self._check(Statement(sql(text)))
+        self._read_tables()
+
+    def _change(self) -> None:
+        table = self.rng.choice(self._targets())
+        if self.rng.random() < 0.3:
+            self._define(self.writer.ddl(table))
+            if not self._targets():
+                self._add_table()
+        elif self._check(replace(self.writer.dml(table), bind=self.rng.random() < 0.5)):
+            self._compare([table])
+
+    def _compare(self, tables: Sequence[Table]) -> None:
+        for table in tables:
+            self._check(Statement(sql(f"SELECT * FROM {table.name}"), reads_only=True))
