@@ -122,7 +122,7 @@ class BoundsCode:
         return start, end
 
     def _element(self, values: Sequence[Any], value: Any) -> bytes:
-        return self.encode_range(self.index.normalize((*values, value)))
+        return self.encode_range((*values, self.index.normalize_at(self.count, value)))
 
 
 class PointScan(Operator):
