@@ -17,6 +17,7 @@ from txndb.sql.plan import functions as fns
 from txndb.sql.plan.bind_expr import ExprBinder, row_fields, sort_item, start_of, target_places
 from txndb.sql.plan.bind_from import bind_from
 from txndb.sql.plan.coerce import coerce, common_type, type_display, unify
+from txndb.sql.plan.domains import domain_of
 from txndb.sql.plan.expr import (
     Aggregate,
     Bound,
@@ -202,6 +203,7 @@ class QueryBinder:
     def _set_operation(self, body: ast.SetOperation, scope: Scope) -> tuple[Logical, list[str]]:
         first, names = self.bind_operand(body.operands[0], scope)
         inputs, types = [first], [c.type for c in first.columns]
+        domains = [self.st.domains.get(c.id, 0) for c in first.columns]
 
         def combined() -> Logical:
             columns = tuple(self.st.new_col(t, n) for t, n in zip(types, names, strict=True))
@@ -216,6 +218,10 @@ class QueryBinder:
                     position=target_places(operand, 1)[0],
                 )
             places = target_places(operand, len(types))
+            domains = [
+                d if d == self.st.domains.get(c.id) else 0
+                for d, c in zip(domains, right.columns, strict=True)
+            ]
             common = [
                 common_type([type_, column.type], body.op, position=place)
                 for type_, column, place in zip(types, right.columns, places, strict=True)
@@ -228,7 +234,9 @@ class QueryBinder:
             if not body.all:
                 for type_, place in zip(types, target_places(body, len(types)), strict=True):
                     fns.must_compare(type_, place)
-        return combined(), names
+        plan = combined()
+        self.st.domains.update(zip((column.id for column in plan.columns), domains, strict=True))
+        return plan, names
 
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
         """One side of a set operation; its untyped constants stay so."""
@@ -389,8 +397,12 @@ class SelectBinder:
         sorted_by = len(targets) + len(items)
         outputs, keys, on = exprs[: len(targets)], exprs[len(targets) : sorted_by], exprs[sorted_by:]
         if sets_last and any(map(contains_set, outputs)):
-            return self._sets_of_distinct(plan, names, outputs, keys, items, on), names
-        return self._output(plan, names, outputs, keys, items, on), names
+            plan = self._sets_of_distinct(plan, names, outputs, keys, items, on)
+        else:
+            plan = self._output(plan, names, outputs, keys, items, on)
+        domains = [domain_of(self.st, target.node, target.expr) for target in targets]
+        self.st.domains.update(zip((column.id for column in plan.columns), domains, strict=True))
+        return plan, names
 
     def _must_not_lock(self, what: str) -> None:
         if self.query.locking:

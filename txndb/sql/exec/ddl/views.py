@@ -215,7 +215,10 @@ async def _make(
     for column in columns:
         if (element_of(type_ := column_type(column)) or type_).category == "P":
             raise sql_error("42P16", f'column "{column.name}" has pseudo-type {type_}')
-    columns = [replace(column, fields=stored_fields(c.catalog, column.type_oid)) for column in columns]
+    columns = [
+        replace(column, fields=stored_fields(c.catalog, column.type_oid), domain_id=made.domain_id)
+        for column, made in zip(columns, output, strict=True)
+    ]
     first = await allocate_ids(c.kv, 2)
     rowid = ColumnDesc(len(columns), rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
     primary = IndexDesc(first + 1, f"{name.name}_rowid", (rowid.position,), (False,), True)
@@ -236,7 +239,8 @@ async def _make(
 
 
 async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
-    """Insert a query's rows; how many."""
+    """Insert a query's rows; how many. They are not tested against domains: an outer join may give NULL of any."""
+    c.apply([replace(table, columns=tuple(replace(column, domain_id=0) for column in table.columns))])
     schema = next(s.name for s in c.catalog.schemas(c.info.database_id) if s.id == table.schema_id)
     insert = ast.Insert(ast.Name((schema, table.name)), None, (), (), query)
     st = c.statement()
@@ -245,6 +249,7 @@ async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
     x = c.x.with_params([*c.x.params, *[None] * plan.outer_count])
     x.catalog = c.catalog
     count, _ = await Executable(c.catalog, plan).run(x)
+    c.apply([table])
     return count
 
 
