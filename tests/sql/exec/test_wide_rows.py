@@ -71,6 +71,29 @@ def test_wide_rows_are_not_all_held_at_once(name: str, tmp_path: Path) -> None:
     run_async(_check(database, QUERIES[name]))
 
 
+@pytest.mark.parametrize(
+    "source",
+    [
+        "t WHERE v = 1",
+        f"t WHERE k = ANY (ARRAY{list(range(1, COUNT + 1))})",
+        "(VALUES (1), (2)) a (h) LEFT JOIN t ON v = h",
+        f"unnest(ARRAY{list(range(1, COUNT + 1))}) h, LATERAL (SELECT x FROM t WHERE k = h) s",
+    ],
+    ids=["secondary index", "list of keys", "lookup join", "lateral"],
+)
+def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
+    async def run() -> None:
+        database = Database()
+        database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        session = await database.session()
+        await session.execute("CREATE TABLE t (k int PRIMARY KEY, v int, x text)")
+        await session.execute("CREATE INDEX ON t (v)")
+        await session.execute(f"INSERT INTO t SELECT g, 1, {WIDE} FROM {SERIES}")
+        await _check(database, f"SELECT sum(length(x)) FROM {source}")
+
+    run_async(run())
+
+
 def test_the_wide_argument_of_an_aggregate_is_not_computed_for_rows_that_its_filter_drops() -> None:
     async def run() -> None:
         session = await Database().session()

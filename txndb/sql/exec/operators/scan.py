@@ -9,8 +9,8 @@ Nothing volatile comes down here in bounds, filters and limits: the planner sees
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from typing import Any, TypeVar
 
 from txndb.encoding.keys import prefix_end
 from txndb.encoding.rows import narrow_decoder, pays_to_skip
@@ -20,17 +20,59 @@ from txndb.sql.exec.codegen import Batch, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.operators.base import Operator, Rows, check_bound
 from txndb.sql.exec.operators.rowlocks import ScanLocking
+from txndb.sql.exec.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.exec.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Bound, Const, Param
 from txndb.sql.plan.physical import Bounds
 from txndb.sql.types.ordering import elements
 from txndb.txn.api import Lock
 
+T = TypeVar("T")
 Span = tuple[bytes, bytes]
+Candidates = list[tuple[Row, Rows, bool]]
+"""Left rows, each with some inner rows that may match it, and whether these are its last."""
 Values = Callable[[Any, Sequence[Any], Any], Row]
 
 GET_KEYS_MAX = 2048
 """Keys fetched by one get when rows are looked up."""
+GET_KEYS_FIRST = 64
+"""The same before anything is known about the width of the rows."""
+GET_BYTES = 8 * BATCH_BYTES
+
+
+class Fetcher:
+    """Gets rows by key, about GET_BYTES at a time, judging by the rows that its plan fetched last."""
+
+    __slots__ = ("keys_at_once",)
+
+    def __init__(self) -> None:
+        self.keys_at_once = GET_KEYS_FIRST
+
+    def slices(self, items: list[T]) -> Iterator[list[T]]:
+        """Cut keys, or rows that have one each, into slices for one `get` each."""
+        at = 0
+        while piece := items[at : at + self.keys_at_once]:
+            at += len(piece)
+            yield piece
+
+    async def get(self, x: ExecContext, keys: list[bytes], lock: Lock) -> list[bytes | None]:
+        values = await x.view.get(keys, lock)
+        sizes = [len(value) for value in values if value is not None]
+        self.keys_at_once = min(GET_KEYS_MAX, 1 + GET_BYTES * (len(sizes) or 1) // (1 + sum(sizes)))
+        return values
+
+    async def rows(
+        self, x: ExecContext, table: TableCodec, keys: list[bytes], lock: Lock
+    ) -> AsyncIterator[Rows]:
+        """The rows with these primary keys."""
+        decode = table.decode
+        for piece in self.slices(keys):
+            yield [decode(value) for value in await self.get(x, piece, lock) if value is not None]
+
+
+def _primary_keys(table: TableCodec, index: IndexCodec, entries: Rows) -> list[bytes]:
+    key_of, slots = table.primary_key_of_values, index.pk_slots
+    return [key_of([entry[slot] for slot in slots]) for entry in entries]
 
 
 class BoundsCode:
@@ -128,19 +170,31 @@ class BoundsCode:
 class PointScan(Operator):
     """Gets of a primary key's rows."""
 
-    __slots__ = ("bounds", "decode", "keep", "lock")
+    __slots__ = ("bounds", "fetcher", "keep", "lock", "table")
 
     def __init__(self, table: TableCodec, bounds: BoundsCode, keep: Batch | None, lock: Lock) -> None:
-        self.decode = table.decode
+        self.table = table
+        self.fetcher = Fetcher()
         self.bounds = bounds
         self.keep = keep
         self.lock = lock
+
+    @property
+    def streams(self) -> bool:
+        return self.bounds.list_values is not None
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        async for found in self.fetcher.rows(x, self.table, self.bounds.keys((), x.params, x.env), self.lock):
+            if rows := found if self.keep is None else self.keep(found, x.params, x.env):
+                yield rows
 
     async def collect(self, x: ExecContext) -> Rows:
         keys = self.bounds.keys((), x.params, x.env)
         if not keys:
             return []
-        decode = self.decode
+        if len(keys) > 1:
+            return await super().collect(x)
+        decode = self.table.decode
         rows = [decode(v) for v in await x.view.get(keys, self.lock) if v is not None]
         return rows if self.keep is None else self.keep(rows, x.params, x.env)
 
@@ -154,6 +208,7 @@ class SpanScan(Operator):
 
     __slots__ = (
         "bounds",
+        "fetcher",
         "index",
         "keep",
         "limit",
@@ -183,6 +238,7 @@ class SpanScan(Operator):
         pages: Callable[[Sequence[Any], Any], bytes] | None = None,
         used: frozenset[int] | None = None,
     ) -> None:
+        self.fetcher = Fetcher()
         self.used = used
         """The slots that anybody reads; None: all."""
         self.table = table
@@ -234,11 +290,8 @@ class SpanScan(Operator):
                 if limit == 0:
                     return
         left = limit
-        async for values in self._entries(x, limit if self.keep is None else 0):
-            decode = self.index.decode if self.lookup or not self.index.primary else self.table.decode
-            rows: Rows = [decode(v) for v in values]
-            if self.lookup:
-                rows = await self._fetch(x, rows)
+        async for found in self._rows(x, limit if self.keep is None else 0):
+            rows = found
             if self.keep is not None:
                 rows = self.keep(rows, x.params, x.env)
             if limit:
@@ -264,16 +317,18 @@ class SpanScan(Operator):
             ):
                 yield [value for _, value in batch]
 
-    async def _fetch(self, x: ExecContext, entries: Rows) -> Rows:
-        """The rows of entries of a secondary index."""
-        key_of = self.table.primary_key_of_values
-        slots = self.index.pk_slots
-        rows: Rows = []
-        decode = self.table.decode
-        for i in range(0, len(entries), GET_KEYS_MAX):
-            keys = [key_of([e[s] for s in slots]) for e in entries[i : i + GET_KEYS_MAX]]
-            rows += [decode(v) for v in await x.view.get(keys, self.lock) if v is not None]
-        return rows
+    async def _rows(self, x: ExecContext, limit: int) -> AsyncIterator[Rows]:
+        """The index's entries, or the table's rows that they point to."""
+        decode = self.index.decode if self.lookup or not self.index.primary else self.table.decode
+        async for values in self._entries(x, limit):
+            entries = [decode(v) for v in values]
+            if not self.lookup:
+                yield entries
+                continue
+            async for rows in self.fetcher.rows(
+                x, self.table, _primary_keys(self.table, self.index, entries), self.lock
+            ):
+                yield rows
 
 
 async def digests(x: ExecContext, spans: Sequence[Span], program: bytes) -> AsyncIterator[bytes]:
@@ -326,6 +381,7 @@ class LookupJoin(Operator):
     __slots__ = (
         "bounds",
         "condition",
+        "fetcher",
         "index",
         "inner_width",
         "kind",
@@ -354,6 +410,7 @@ class LookupJoin(Operator):
         lock: Lock,
         locking: ScanLocking | None,
     ) -> None:
+        self.fetcher = Fetcher()
         self.locking = locking
         self.left = left
         self.table = table
@@ -369,60 +426,82 @@ class LookupJoin(Operator):
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         reading = x if self.locking is None else self.locking.context(x)
+        padding = (None,) * self.inner_width
+        condition, volatile, p, env = self.condition, self.volatile, x.params, x.env
+        matched = False
         async for batch in self.left.batches(x):
-            found = await self._inner(reading, batch)
-            out: Rows = []
-            padding = (None,) * self.inner_width
-            condition, volatile, p, env = self.condition, self.volatile, x.params, x.env
-            for row, matches in zip(batch, found, strict=True):
-                before = len(out)
-                for inner in matches:
-                    joined = row + inner
-                    if condition is None or (
-                        await x.call(condition, joined) if volatile else condition(joined, p, env)
-                    ):
-                        out.append(joined)
-                if self.kind == "LEFT" and len(out) == before:
-                    out.append(row + padding)
-            if out:
-                yield out
+            async for candidates in (self._by_keys if self.point else self._by_spans)(reading, batch):
+                out: Rows = []
+                for row, matches, is_last in candidates:
+                    for inner in matches:
+                        joined = row + inner
+                        if condition is None or (
+                            await x.call(condition, joined) if volatile else condition(joined, p, env)
+                        ):
+                            out.append(joined)
+                            matched = True
+                    if is_last:
+                        if self.kind == "LEFT" and not matched:
+                            out.append(row + padding)
+                        matched = False
+                if out:
+                    yield out
 
-    async def _inner(self, x: ExecContext, batch: Rows) -> list[Rows]:
-        """The candidate inner rows of each left row."""
-        p, env = x.params, x.env
-        if self.point:
-            keys = [self.bounds.keys(row, p, env) for row in batch]
+    async def _by_keys(self, x: ExecContext, batch: Rows) -> AsyncIterator[Candidates]:
+        for rows in self.fetcher.slices(batch):
+            keys = [self.bounds.keys(row, x.params, x.env) for row in rows]
             fetched = await self._get(x, [k for ks in keys for k in ks])
-            return [[fetched[k] for k in ks if k in fetched] for ks in keys]
-        spans = [self.bounds.spans(row, p, env) for row in batch]
+            yield [
+                (row, [fetched[k] for k in ks if k in fetched], True)
+                for row, ks in zip(rows, keys, strict=True)
+            ]
+
+    async def _by_spans(self, x: ExecContext, batch: Rows) -> AsyncIterator[Candidates]:
+        """A span is read once for all left rows that ask for it, until GET_BYTES were read."""
         memo: dict[Span, Rows] = {}
-        for span in [s for ss in spans for s in ss]:
-            if span not in memo:
-                memo[span] = await self._scan(x, span)
-        return [[r for s in ss for r in memo[s]] for ss in spans]
+        candidates: Candidates = []
+        size = 0
+        for row in batch:
+            for span in self.bounds.spans(row, x.params, x.env):
+                if span in memo:
+                    candidates.append((row, memo[span], False))
+                    continue
+                memo[span] = []
+                async for rows in self._scan(x, span):
+                    candidates.append((row, rows, False))
+                    if span in memo:
+                        memo[span] += rows
+                    size += rows_bytes(rows)
+                    if size >= GET_BYTES:
+                        yield candidates
+                        memo, candidates, size = {}, [], 0
+            candidates.append((row, [], True))
+        yield candidates
 
     async def _get(self, x: ExecContext, keys: list[bytes]) -> dict[bytes, Row]:
         distinct = list(dict.fromkeys(keys))
         if not distinct:
             return {}
-        lock = Lock.NONE if self.lookup else self.lock
         decode = self.index.decode if not self.index.primary else self.table.decode
-        values = await x.view.get(distinct, lock)
+        values = await (
+            x.view.get(distinct, Lock.NONE) if self.lookup else self.fetcher.get(x, distinct, self.lock)
+        )
         rows = {k: decode(v) for k, v in zip(distinct, values, strict=True) if v is not None}
         if not self.lookup or not rows:
             return rows
-        full = await self._fetch(x, list(rows.values()))
-        return dict(zip(rows, full, strict=True))
+        values = await self.fetcher.get(
+            x, _primary_keys(self.table, self.index, list(rows.values())), self.lock
+        )
+        return {k: self.table.decode(v) for k, v in zip(rows, values, strict=True) if v is not None}
 
-    async def _scan(self, x: ExecContext, span: Span) -> Rows:
+    async def _scan(self, x: ExecContext, span: Span) -> AsyncIterator[Rows]:
         decode = self.index.decode if not self.index.primary else self.table.decode
-        lock = Lock.NONE if self.lookup else self.lock
-        rows: Rows = []
-        async for batch in x.view.scan(span[0], span[1], lock=lock):
-            rows += [decode(v) for _, v in batch]
-        return await self._fetch(x, rows) if self.lookup and rows else rows
-
-    async def _fetch(self, x: ExecContext, entries: Rows) -> Rows:
-        key_of, slots, decode = self.table.primary_key_of_values, self.index.pk_slots, self.table.decode
-        keys = [key_of([e[s] for s in slots]) for e in entries]
-        return [decode(v) for v in await x.view.get(keys, self.lock) if v is not None]
+        async for batch in x.view.scan(span[0], span[1], lock=Lock.NONE if self.lookup else self.lock):
+            entries = [decode(v) for _, v in batch]
+            if not self.lookup:
+                yield entries
+                continue
+            async for rows in self.fetcher.rows(
+                x, self.table, _primary_keys(self.table, self.index, entries), self.lock
+            ):
+                yield rows

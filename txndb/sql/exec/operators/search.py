@@ -9,7 +9,7 @@ from txndb.encoding.keys import prefix_end
 from txndb.sql.exec.codegen import Batch
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.operators.base import Operator, Rows
-from txndb.sql.exec.operators.scan import Values
+from txndb.sql.exec.operators.scan import Fetcher, Values
 from txndb.sql.exec.table import TableCodec
 from txndb.sql.plan.physical import Search
 from txndb.txn.api import Lock
@@ -23,11 +23,12 @@ class InvertedScan(Operator):
     """The rows that have the rarest term of an alternative, and pass `keep`. In a transaction the lock on that
     term's entries keeps away whatever else would pass."""
 
-    __slots__ = ("index", "keep", "lock", "search", "table", "value", "whole")
+    __slots__ = ("fetcher", "index", "keep", "lock", "search", "table", "value", "whole")
 
     def __init__(
         self, table: TableCodec, search: Search, value: Values, keep: Batch, lock: Lock, whole: Operator
     ) -> None:
+        self.fetcher = Fetcher()
         self.table = table
         self.index = next(one for one in table.inverted if one.id == search.index.id)
         self.search = search
@@ -55,13 +56,12 @@ class InvertedScan(Operator):
                     x.hold(len(keys))
                     seen.update(keys)
                 for first in range(0, len(keys), FETCHED_ROWS):
-                    if rows := await self._rows(x, keys[first : first + FETCHED_ROWS]):
-                        yield rows
-
-    async def _rows(self, x: ExecContext, keys: list[bytes]) -> Rows:
-        values = await x.view.get(keys, self.lock)
-        await x.give_way(8 * len(keys))  # looked up one by one, and mostly large
-        return self.keep([self.table.decode(v) for v in values if v is not None], x.params, x.env)
+                    async for found in self.fetcher.rows(
+                        x, self.table, keys[first : first + FETCHED_ROWS], self.lock
+                    ):
+                        await x.give_way(8 * len(found))  # looked up one by one, and mostly large
+                        if rows := self.keep(found, x.params, x.env):
+                            yield rows
 
 
 async def _rarest(x: ExecContext, starts: list[bytes]) -> bytes:
