@@ -1,4 +1,4 @@
-"""From the first release to this one, node by node under load, and back. That release is taken from git's history."""
+"""From an earlier release to this one, node by node under load, and back. It is taken from git's history."""
 
 import subprocess
 import threading
@@ -14,17 +14,18 @@ from txndb.errors import StoreError
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
 
-RELEASE = "10eb2f9"
+RELEASES = {1: "10eb2f9", 3: "981752a"}
+"""The commit of each released cluster version."""
 
 
 @pytest.fixture
-def old(tmp_path):
+def old(tmp_path, version):
     """What makes a node run the old code."""
     done = subprocess.run(
-        ["git", "archive", RELEASE, "txndb"], cwd=Path(__file__).parents[2], capture_output=True
+        ["git", "archive", RELEASES[version], "txndb"], cwd=Path(__file__).parents[2], capture_output=True
     )
     if done.returncode:
-        pytest.skip(f"commit {RELEASE} is not in this copy's history")
+        pytest.skip(f"commit {RELEASES[version]} is not in this copy's history")
     subprocess.run(["tar", "-x", "-C", tmp_path], input=done.stdout, check=True)
     return {"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"}
 
@@ -43,7 +44,8 @@ def write_pairs(url, acknowledged, over, progress):
 
 
 @pytest.mark.process
-def test_up_and_back(old, tmp_path):
+@pytest.mark.parametrize("version", RELEASES)
+def test_up_and_back(old, version, tmp_path):
     nodes, acknowledged, over, progress = {}, [], threading.Event(), threading.Condition()
     with ExitStack() as stack:
 
@@ -75,13 +77,13 @@ def test_up_and_back(old, tmp_path):
         wait_replicated(list(nodes.values()))
         url = "txndb://" + ",".join(node.info.sql for node in nodes.values())
         with txndb.connect(url, autocommit=True) as conn:
-            conn.execute("CREATE TABLE t (k int PRIMARY KEY, v text); CREATE INDEX ON t (v)")
+            conn.execute("CREATE TABLE t (k int PRIMARY KEY, v text, n serial UNIQUE); CREATE INDEX ON t (v)")
             conn.execute("ALTER TABLE t SPLIT AT VALUES (0)")
         load = stack.enter_context(ThreadPoolExecutor()).submit(
             write_pairs, url, acknowledged, over, progress
         )
         stack.callback(over.set)
-        roll((1,), None, "--hold-version", "1")
+        roll((1,), None, "--hold-version", str(version))
         with txndb.connect(nodes[1].url) as conn:  # its leaseholders do not know the type
             assert conn.execute("SELECT v FROM t WHERE v::citext = 'A' LIMIT 1").fetchall() == [("a",)]
         roll((2, 3), None)
@@ -90,7 +92,9 @@ def test_up_and_back(old, tmp_path):
         until(lambda: all(node.status()["cluster_version"] == SPOKEN for node in nodes.values()))
         over.set()
         load.result()
-        with pytest.raises(StoreError, match="identity is unreadable"):
+        with pytest.raises(
+            StoreError, match="identity is unreadable" if version == 1 else f"version {SPOKEN}"
+        ):
             run(3, old)
         with txndb.connect(url) as conn:
             assert {key for (key,) in conn.execute("SELECT k FROM t WHERE v = 'a'")} >= set(acknowledged)

@@ -139,6 +139,12 @@ class SimConnection:
         hang_up_us = manners.hang_up_after_us(sql)
         return await self._remote(lambda: session.execute(sql, params), hang_up_us)
 
+    async def run(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        """Use the session at the node for what is more than a statement, such as COPY. It needs no `manners`."""
+        if self.broken:
+            raise ConnectionLostError("the connection is closed")
+        return await self._remote(lambda: work(cast(Session, self._session)))
+
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction block is open, failed or not."""

@@ -247,4 +247,5 @@ class ExtendedSession:
 
 
 def _is_query(sql: str) -> bool:
-    return sql.startswith("SELECT ") and " FROM " in sql
+    """Whether it gives the same rows when it is run again. With SKIP LOCKED other rows may be free by then."""
+    return sql.startswith("SELECT ") and " FROM " in sql and "SKIP LOCKED" not in sql

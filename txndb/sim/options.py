@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.cluster.identity import SPOKEN
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Settings
 from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
@@ -37,7 +38,7 @@ CHURN_KINDS: Final = {"move": 4, "merge": 4, "join": 1, "decommission": 1, "zone
 """With their weights."""
 FAULTS: Final = (*CATEGORIES, DATABASE, CLIENT, CHURN)
 WORKLOADS: Final = ("bank", "cycle", "register")
-SQL_WORKLOADS: Final = (
+_FIRST_SQL_WORKLOADS: Final = (
     "ddl",
     "append",
     "rw",
@@ -53,6 +54,10 @@ SQL_WORKLOADS: Final = (
     "mutex",
     "unique-ids",
 )
+LOCK_WORKLOADS: Final = ("locks", "queue", "restarts", "skew")
+"""Workloads of explicit locks and of sequences. They are drawn from a stream of their own."""
+LOCK_WORKLOADS_SHARE: Final = 0.2
+SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS)
 """Workloads only a whole SQL database can run."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
@@ -71,6 +76,8 @@ SCHEMA_RACE: Final = "schema_race"
 SQL_DATABASE_KINDS: Final = ("schema", "old_read", "split_prepared", "split_writing", SCHEMA_RACE, "backup")
 """Acts that only a whole SQL database understands: DDL on the workload's tables, reads of the past, splits where a
 transaction is at work, DDL that races DDL, backups."""
+FEED_KINDS: Final = ("copy", "copy", "stale_read")
+"""The acts of `txndb.sim.operators.feed`."""
 OUTCOME_TTLS_US: Final = (4_000_000, 60_000_000, 60_000_000)
 """With the short one a transaction that dawdles is older than outcomes are kept (rule M6). Shorter still, DDL that has
 to wait for leases would never be young enough to commit."""
@@ -170,6 +177,8 @@ class WorldOptions(msgspec.Struct, frozen=True):
     churn_kinds: tuple[str, ...] = ()
     churn_every_us: int = 500_000
     settings: Settings = Settings()
+    first_version: int = SPOKEN
+    """The cluster version that all nodes speak at first. The operator's `upgrade` replaces their programs."""
 
     @property
     def real_time_holds(self) -> bool:
@@ -200,8 +209,7 @@ def draw_options(
     used = tuple(kind for kind in CATEGORIES if (rng.random() < 0.75 or faults == kind) and kind in allowed)
     kinds = _draw_kinds(rng, seed, used, sql=sql)
     later = derive(seed, "options/database")
-    if later.random() < SQL_WORKLOADS_SHARE and sql:
-        drawn_workload = later.choice((*SQL_WORKLOADS, CHANGES_ITS_SCHEMA))  # DDL has the most to lose
+    drawn_workload = _draw_sql_workload(later, seed, sql=sql) or drawn_workload
     disturbed = later.random() < 0.6 and DATABASE in allowed
     database_kinds = tuple(kind for kind in DATABASE_KINDS if later.random() < 0.7 and disturbed)
     if sql and disturbed:
@@ -236,7 +244,42 @@ def draw_options(
         validate_every_event=_is_small(nodes, clients, seconds),
     )
     options = _with_churn(options, always=faults != "all") if sql and CHURN in allowed else options
+    options = _with_versions(_with_feed(options)) if sql and DATABASE in allowed else options
     return _with_rare(options, used) if rare else options
+
+
+def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
+    """A workload that needs a whole SQL database, or "" for none."""
+    drawn = ""
+    if rng.random() < SQL_WORKLOADS_SHARE and sql:
+        drawn = rng.choice((*_FIRST_SQL_WORKLOADS, CHANGES_ITS_SCHEMA))  # DDL has the most to lose
+    locks = derive(seed, "options/locks")
+    return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
+
+
+def _with_feed(options: WorldOptions) -> WorldOptions:
+    """With COPY, NOTIFY and stale reads in some runs. Snapshots are only as good as the clocks."""
+    if derive(options.seed, "options/feed").random() >= 0.15 or not options.real_time_holds:
+        return options
+    return msgspec.structs.replace(options, database_kinds=options.database_kinds + FEED_KINDS)
+
+
+def _with_versions(options: WorldOptions) -> WorldOptions:
+    """With a rolling upgrade in some runs. It begins before version 3 only where the run needs nothing of that."""
+    rng = derive(options.seed, "options/versions")
+    if rng.random() >= 0.15:
+        return options
+    is_basic = (
+        options.workload in WORKLOADS
+        and not options.churn_kinds
+        and NEEDS_VICTIM.isdisjoint(options.fault_kinds)
+        and set(options.database_kinds) <= set(DATABASE_KINDS)
+    )
+    return msgspec.structs.replace(
+        options,
+        first_version=rng.randrange(1 if is_basic else 3, SPOKEN),
+        database_kinds=(*options.database_kinds, "upgrade"),
+    )
 
 
 def _with_churn(options: WorldOptions, *, always: bool) -> WorldOptions:

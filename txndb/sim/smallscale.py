@@ -1,5 +1,6 @@
 """Bounds made so small that a run of a few seconds meets what else only large transactions do: writes prepared in parts
-and bounded last, parts resolved out of turn for their readers, pages locked as spans, indexes filled at once."""
+and bounded last, parts resolved out of turn for their readers, pages locked as spans, indexes filled at once.
+Tenures of advisory locks are short enough to end."""
 
 from __future__ import annotations
 
@@ -11,6 +12,7 @@ from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
 from txndb.sql.exec.ddl import backfill
+from txndb.sql.session.advisory import table as advisory
 from txndb.sql.session.utilities import building
 from txndb.txn import commit
 
@@ -21,6 +23,9 @@ SMALL: Final = (
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
     Variant(building, "STEP_ROWS", 2),
+    Variant(advisory, "TENURE_US", advisory.TENURE_US // 3),
+    Variant(advisory, "JOINING_LEFT_US", advisory.JOINING_LEFT_US // 3),
+    Variant(advisory, "RENEW_S", advisory.RENEW_S / 3),
 )
 PAGES: Final = (
     Variant(commit, "ENTRY_WRITES_MAX", 2),

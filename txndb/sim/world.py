@@ -51,6 +51,8 @@ from txndb.sim.smallscale import scaled
 from txndb.sim.trace import Trace
 from txndb.sim.watchers.placement import misplaced
 from txndb.sim.watchers.promises import Promises
+from txndb.sim.watchers.versions import version_ahead
+from txndb.sql.exec.sequencecache import LEASES_VERSION
 from txndb.workloads import MAKERS, Workload
 from txndb.workloads.verdicts import judge
 
@@ -112,6 +114,7 @@ class World:
         self.network = Network(self.loop, wires, calm(options), self.trace, options.canaries, calls)
         self.hosts = self._machinery(parts).hosts()
         for host in self.hosts:
+            host.speaks = options.first_version
             self._watch(host)
         if options.validate_every_event:
             self.loop.after_event = self._validate_event
@@ -130,6 +133,7 @@ class World:
             self.workload,
             self._client,
             self.loop.problems.append,
+            options,
         )
         self.churn = Churn(self.hosts, self._schedules[2], self.trace, self._add_host)
         self._raft_watch = RaftWatch()
@@ -253,7 +257,7 @@ class World:
                 host.incarnation.context.copy().run(host.brain.validate)
             if wrong := self._raft_watch.look(host):
                 raise ViolationError(wrong)
-        if wrong := self._raft_watch.compare_leases(self.hosts):
+        if wrong := self._raft_watch.compare_leases(self.hosts) or version_ahead(self.hosts):
             raise ViolationError(wrong)
 
     def _on_end(self, host: SimHost) -> None:
@@ -310,7 +314,9 @@ class World:
         problems = await self._check_schema()
         await self._until(lambda: not self._unrest(), QUIESCE_US, self._unrest)
         self._compare_logs()
-        problems += judge(self.workload, self.history, real_time=options.real_time_holds)
+        # Before cluster version 4, setval() does not reach the blocks of other nodes.
+        recalls = options.workload != "restarts" or options.first_version >= LEASES_VERSION
+        problems += judge(self.workload, self.history, real_time=options.real_time_holds and recalls)
         if problems:
             raise ViolationError("; ".join(problems[:3]))
 
@@ -342,6 +348,7 @@ class World:
         await self._until(lambda: not self._thin(), BOOT_US, self._thin)
         await self._until(lambda: not self._unrest(), BOOT_US, self._unrest)
         await self.workload.set_up(client)
+        await self.operator.set_up(client)
         client.close()
 
     async def _require_progress(self) -> None:

@@ -14,14 +14,18 @@ from txndb.workloads.counter import Counter
 from txndb.workloads.cycle import Cycle
 from txndb.workloads.ddl import Ddl
 from txndb.workloads.g2 import G2
+from txndb.workloads.locks import Locks
 from txndb.workloads.longfork import LongFork
 from txndb.workloads.monotonic import Monotonic
 from txndb.workloads.multiregister import MultiRegister
 from txndb.workloads.mutex import Mutex
+from txndb.workloads.queue import Queue
 from txndb.workloads.register import Register
+from txndb.workloads.restarts import Restarts
 from txndb.workloads.rw import Rw
 from txndb.workloads.sequential import Sequential
 from txndb.workloads.sets import SetFull, SetWorkload
+from txndb.workloads.skew import Skew
 from txndb.workloads.uniqueids import UniqueIds
 
 MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
@@ -32,14 +36,18 @@ MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
     "cycle": Cycle,
     "ddl": Ddl,
     "g2": G2,
+    "locks": Locks,
     "long-fork": LongFork,
     "monotonic": Monotonic,
     "multi-register": MultiRegister,
     "mutex": Mutex,
+    "queue": Queue,
     "register": Register,
+    "restarts": Restarts,
     "rw": Rw,
     "sequential": Sequential,
     "set": SetWorkload,
     "set-full": SetFull,
+    "skew": Skew,
     "unique-ids": UniqueIds,
 }

@@ -33,6 +33,7 @@ from typing import Any, Final, Protocol, TypeVar
 from txndb.checkers.history import History
 
 T = TypeVar("T")
+READ_COMMITTED: Final = "BEGIN ISOLATION LEVEL READ COMMITTED"
 _BEAT_S: Final = 0.1
 
 

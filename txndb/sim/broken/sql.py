@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import sequence_key
+from txndb.sql.exec import references
+from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.ddl import alter, backfill
 from txndb.sql.exec.ddl.context import DdlContext
+from txndb.sql.exec.operators.claims import Claims
 from txndb.sql.exec.sequencecache import Counter, SequenceCache
 from txndb.sql.exec.table import Row, TableCodec
 from txndb.sql.session.api import Result
@@ -20,6 +24,7 @@ from txndb.sql.session.session import Session
 from txndb.txn.api import Lock, Txn
 
 _run_in = Session._run_in
+_look = Claims._look
 
 
 async def _run_in_any_attempt(
@@ -53,8 +58,21 @@ async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDes
     return self._counter(sequence, *await self._kv.snapshot().get([sequence_key(sequence.id)]))
 
 
+def _reading_all_unlocked(self: Claims, x: ExecContext, txn: Txn, *rest: Any) -> Any:
+    """K8: the subqueries and joined tables of a SKIP LOCKED statement are read without locks."""
+    return _look(self, x.with_view(txn.glance()), txn, *rest)
+
+
+async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:
+    """K8: the key of a missing parent is not locked."""
+    return [None] * len(places)
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "_run_in", _run_in_any_attempt)],
+    "K8": [Variant(Claims, "_look", _reading_all_unlocked)],
+    "K8-parent": [Variant(references, "_read_missing", _absent_unlocked)],
+    "sequence-kept": [Variant(SequenceCache, "_ask", lambda self, node, question: asyncio.sleep(0, [None]))],
     "D7": [Variant(module, "each_row", _each_row_unlocked) for module in (backfill, alter)],
     "sequence-unlocked": [Variant(SequenceCache, "_locked", _counter_unlocked)],
 }

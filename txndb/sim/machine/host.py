@@ -289,6 +289,7 @@ class SimHost:
     def wipe(self) -> None:
         """The machine lost everything it had: whatever starts here joins as a new member (rule P7)."""
         assert not self.alive
+        self.speaks = SPOKEN
         self.disk.wipe()
         self.store.wipe()
         self.damage, self.suspect = "", False

@@ -4,7 +4,8 @@ Ranges are split at random keys, leases are transferred, nodes are restarted gra
 start – sometimes with the power lost right after the close, which must have left nothing to lose. Tables of whatever
 workload runs get and lose indexes and columns (`txndb.sim.operators.schemaactor`), two people change one table while
 the gateway of one of them sleeps (`txndb.sim.operators.schemarace`), and the past is read again and again while
-versions are collected (`txndb.sim.operators.pastreader`).
+versions are collected (`txndb.sim.operators.pastreader`). Rows are loaded, announced and read with bounded staleness
+(`txndb.sim.operators.feed`), and nodes of an earlier cluster version are upgraded one by one.
 
 It has a schedule of its own, so that with or without it the nemesis draws the same.
 """
@@ -17,15 +18,18 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from txndb.cluster.identity import SPOKEN
 from txndb.errors import TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.backups import BackupActor
+from txndb.sim.operators.feed import Feed
 from txndb.sim.operators.pastreader import PastReader
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.operators.schemarace import SchemaRace
+from txndb.sim.options import FEED_KINDS, WorldOptions
 from txndb.sim.schedule import Schedule
 from txndb.sim.trace import Trace
 from txndb.workloads import Workload
@@ -48,7 +52,13 @@ class Operator:
         workload: Workload,
         client: Callable[[int], Client],
         problem: Callable[[str], None],
+        options: WorldOptions,
     ) -> None:
+        self._feed = (
+            None
+            if set(FEED_KINDS).isdisjoint(options.database_kinds)
+            else Feed(hosts, options, trace, problem)
+        )
         self._hosts = hosts
         self._schedule = schedule
         self._trace = trace
@@ -68,8 +78,15 @@ class Operator:
             "schema_race": self._race.act,
             "backup": self._backups.act,
             "old_read": self._past.act,
+            "upgrade": self._upgrade,
+            **({"copy": self._feed.copy, "stale_read": self._feed.stale_read} if self._feed else {}),
             **{kind: partial(self._split_at_work, kind) for kind in CUTS},
         }
+
+    async def set_up(self, client: Client) -> None:
+        """Create what the acts need, before the faults begin."""
+        if self._feed is not None:
+            await self._feed.set_up(client)
 
     async def run(self) -> None:
         """One action after another, when the schedule says so, until cancelled. One of a kind at a time: an action
@@ -98,6 +115,8 @@ class Operator:
     async def check(self, client: Client) -> list[str]:
         """What is wrong, on a cluster at rest, with what was done here."""
         await self._backups.check()
+        if self._feed is not None:
+            await self._feed.check(client)
         problems = await self._race.check(client)
         if any(act.kind == "schema" for act in self._schedule.taken):
             problems += await self._schema.check(client)
@@ -136,7 +155,16 @@ class Operator:
             host.incarnation.call_soon(host.brain.transfer_lease, draw)
 
     async def _restart(self, rng: Random) -> None:
-        host, then_power = rng.choice(self._hosts), rng.random() < 0.5
+        await self._stop_and_start(rng.choice(self._hosts), then_power=rng.random() < 0.5)
+
+    async def _upgrade(self, rng: Random) -> None:
+        """Restart some of the nodes that run an earlier release with this one."""
+        old = [host for host in self._hosts if host.speaks < SPOKEN]
+        for host in rng.sample(old, rng.randint(min(1, len(old)), len(old))):
+            host.speaks = SPOKEN
+            await self._stop_and_start(host, then_power=False)
+
+    async def _stop_and_start(self, host: SimHost, *, then_power: bool) -> None:
         if not host.ready:
             return
         try:

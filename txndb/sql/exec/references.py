@@ -483,8 +483,13 @@ async def _tied(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes 
     missing = [place for place, value in zip(places, found, strict=True) if value is None]
     if not missing or txn.patient:
         return found
-    again = dict(zip(missing, await txn.get(missing, Lock.SHARED), strict=True))
+    again = dict(zip(missing, await _read_missing(missing, txn), strict=True))
     return [again.get(place, value) for place, value in zip(places, found, strict=True)]
+
+
+async def _read_missing(places: list[bytes], txn: Txn) -> list[bytes | None]:
+    """A transaction may catch the error, and has then learned that these parents are absent (rule K8)."""
+    return await txn.get(places, Lock.SHARED)
 
 
 async def check_children(

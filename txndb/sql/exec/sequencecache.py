@@ -280,6 +280,13 @@ class SequenceCache:
                 counters[at] = _as_used(counters[at], use)
         return counters
 
+    async def return_blocks(self, sequences: Sequence[SequenceDesc]) -> None:
+        """Give back the unused values of the sequences that only this node draws from. That waits for no other node."""
+        cached = [one for one in sequences if one.id in self._blocks and self._blocks[one.id].values]
+        for sequence, counter in zip(cached, await self.read(cached), strict=True):
+            if counter.holders == (self._node(),):
+                await self.set(sequence)
+
     # --- questions between nodes
 
     async def _ask(self, node: int, question: BlockQuestion) -> list[BlockUse | None] | None:

@@ -70,6 +70,8 @@ def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
         temporary = context.catalog.schema(info.temporary, info.database_id)
         if temporary is None or temporary.id != sequence.schema_id:
             raise sql_error("25006", f"cannot execute {function}() in a read-only transaction")
+    if info.running is not None:
+        info.running.uses_sequences = True
     return sequence
 
 

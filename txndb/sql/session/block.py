@@ -122,6 +122,7 @@ class Block:
         "tenure",
         "time_us",
         "txn",
+        "uses_sequences",
         "view",
         "wishes",
         "writes_refused",
@@ -173,6 +174,8 @@ class Block:
         self.releasing: Awaitable[Any] | None = None
         self.tenure: Tenure | None = None
         """Within which its session holds advisory locks."""
+        self.uses_sequences = False
+        """Whether it has called nextval() or setval(). Their counters are not read at its snapshot."""
         self.time_us = 0
         self.seen_s = 0.0
         """When a timeout of the transaction first asked for its age, by the loop's clock."""
@@ -335,8 +338,11 @@ class Block:
         """Before anything read is shown: a snapshot's timestamp must lie within its lease (rules D1, S2)."""
         if self.lease is None:
             return
-        if self.snapshot is None:
+        if (
+            self.snapshot is None or self.uses_sequences
+        ):  # RESTART or DROP may have deleted a counter meanwhile
             self.check_not_ended()
+        if self.snapshot is None:
             return
         at = self.snapshot.timestamp
         if at is None:

@@ -8,14 +8,14 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from txndb.errors import SnapshotTooOldError, TxndbError, sql_error
+from txndb.errors import DiskFullError, SnapshotTooOldError, TxndbError, sql_error
 from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.backup.archive import Archive, Manifest, Target
 from txndb.sql.backup.holds import Hold, Holds
 from txndb.sql.backup.restoring import Restoring
 from txndb.sql.backup.selection import Selection
 from txndb.sql.backup.taking import Taking, is_copied
-from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc
+from txndb.sql.catalog.descriptors import DatabaseDesc, SequenceDesc, TableDesc
 from txndb.sql.catalog.families import family_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog
@@ -24,7 +24,7 @@ from txndb.sql.exec.ddl.descent.copies import follow_parents
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
-from txndb.sql.session.block import Block
+from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.asof import EPOCH_2000_US, as_of_timestamp
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
@@ -127,6 +127,10 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
     names = await (_some_names(archive) if node.latest else archive.names())
     last = await archive.manifest(names[-1]) if names else None
     base = last if node.latest else None
+    with reading(services, None) as block:
+        known = (await block.current_catalog()).descriptors.values()
+    with suppress(DiskFullError):  # the restored sequences then have a gap
+        await services.sequences.return_blocks([one for one in known if isinstance(one, SequenceDesc)])
     now = kv.snapshot()
     catalog = await load_catalog(now, 0)
     # A whole microsecond, so that the time which is shown names exactly this state.

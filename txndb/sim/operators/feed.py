@@ -1,0 +1,176 @@
+"""Loads batches of rows with COPY, announces them with NOTIFY, and reads them with bounded staleness.
+
+This runs beside any workload, in a schema of its own. A load may be refused for a bad line, or rolled back.
+
+Invariants:
+1. Every read shows a batch whole or not at all. An acknowledged batch is there in the end, and a refused one never.
+2. A read with bounded staleness shows every batch that was acknowledged longer ago than its bound allows.
+3. A listener hears of a batch at most once, and only if it was committed. It does hear of an acknowledged batch if its
+   own process and the sender's have lived ever since.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from random import Random
+from typing import Any, Final, NamedTuple, cast
+
+from txndb.errors import OutcomeUnknownError, TxndbError
+from txndb.sim.clients import Client, ConnectionLostError, SimConnection
+from txndb.sim.machine.host import SimHost
+from txndb.sim.options import WorldOptions
+from txndb.sim.trace import Trace
+from txndb.sql.session.api import CopyIn
+from txndb.sql.session.session import Session
+
+ROWS: Final = 6
+_TIMEOUT_US: Final = 20_000_000
+_COUNTS: Final = "SELECT batch, count(*) FROM feed.rows {} GROUP BY batch"
+_BOUNDS_US: Final = {
+    "with_max_staleness('100ms')": 100_000,
+    "with_max_staleness('2s')": 2_000_000,
+    "follower_read_timestamp()": 6_000_000,
+}
+_HEARD_WITHIN_S: Final = 10
+
+
+class _Acknowledged(NamedTuple):
+    at_us: int
+    sender: SimHost
+    boots: int
+    notified: bool
+
+
+class Feed:
+    """The operator's acts `copy` and `stale_read`."""
+
+    def __init__(
+        self, hosts: list[SimHost], options: WorldOptions, trace: Trace, problem: Callable[[str], None]
+    ) -> None:
+        self._hosts = hosts
+        self._options = options
+        self._trace = trace
+        self._problem = problem
+        self._loop = hosts[0].shared.loop
+        self._batches = 0
+        self._acknowledged: dict[int, _Acknowledged] = {}
+        self._refused: set[int] = set()
+        self._listeners: list[tuple[SimConnection, list[Any]]] = []
+
+    async def set_up(self, client: Client) -> None:
+        """Create the table, and listen at every node."""
+        await client.single("CREATE SCHEMA feed")
+        await client.single("CREATE TABLE feed.rows (part INT, batch INT, PRIMARY KEY (part, batch))")
+        await client.single(f"ALTER TABLE feed.rows SPLIT AT VALUES ({ROWS // 2})")
+        for host in self._hosts:
+            connection = SimConnection(host, _TIMEOUT_US)
+            await connection.open()
+            self._listeners.append((connection, await connection.run(_listen)))
+
+    async def copy(self, rng: Random) -> None:
+        """Load one batch."""
+        self._batches += 1
+        batch, host = self._batches, rng.choice(self._hosts)
+        end = rng.choice(("alone", "COMMIT", "COMMIT", "ROLLBACK"))
+        lines = [f"{part}\t{batch}\n" for part in range(ROWS)] + ["no number\n"] * (rng.random() < 0.15)
+        if not host.ready:
+            return
+        connection, boots = SimConnection(host, _TIMEOUT_US), host.boots
+        try:
+            await connection.open()
+            if end != "alone":
+                await connection.execute("BEGIN")
+                await connection.execute(f"NOTIFY feed, '{batch}'")
+            await connection.run(
+                lambda session: _copy(session, "".join(lines).encode(), rng.randrange(1, 30))
+            )
+            if end == "alone" or (await connection.execute(end)).tag == "COMMIT":
+                self._acknowledged[batch] = _Acknowledged(self._loop.now_us, host, boots, end != "alone")
+                self._trace.counts["copied"] += 1
+            else:
+                self._refused.add(batch)
+        except (ConnectionLostError, OutcomeUnknownError):
+            self._trace.counts["copy_lost"] += 1
+        except TxndbError as error:
+            self._refused.add(batch)
+            self._must_be_expected(error)
+        finally:
+            connection.close()
+
+    async def stale_read(self, rng: Random) -> None:
+        """Read all batches with bounded staleness."""
+        host, moment = rng.choice(self._hosts), rng.choice(list(_BOUNDS_US))
+        if not host.ready:
+            return
+        # The reader's clock may be behind, and the writer's ahead.
+        clock = self._options.clock
+        before_us = self._loop.now_us - _BOUNDS_US[moment] - 4 * (clock.error_bound_us + clock.elsewhere_us)
+        connection = SimConnection(host, _TIMEOUT_US)
+        try:
+            with suppress(ConnectionLostError):
+                await connection.open()
+                rows = (await connection.execute(_COUNTS.format(f"AS OF SYSTEM TIME {moment}"))).rows
+                self._trace.counts["stale_reads"] += 1
+                self._judge(f"a read at {moment}", dict(rows), before_us)
+        except TxndbError as error:
+            self._must_be_expected(error)
+        finally:
+            connection.close()
+
+    def _must_be_expected(self, error: TxndbError) -> None:
+        if error.code.startswith(("XX", "23")):
+            self._problem(f"feed: {error.code} {error.message} {error.detail}")
+
+    def _judge(self, what: str, counts: dict[int, int], before_us: int) -> None:
+        for batch, count in counts.items():
+            if count != ROWS or batch in self._refused:
+                self._problem(
+                    f"feed: {what} shows {count} rows of batch {batch}, which is partial or was refused"
+                )
+        for batch, acknowledged in self._acknowledged.items():
+            if acknowledged.at_us < before_us and batch not in counts:
+                self._problem(f"feed: {what} lacks batch {batch}, acknowledged at {acknowledged.at_us} us")
+
+    async def check(self, client: Client) -> None:
+        """Judge the table and what the listeners have heard, on a healed cluster."""
+        counts = dict((await client.single(_COUNTS.format(""))).rows)
+        self._judge("the last read", counts, self._loop.now_us)
+        for _ in range(_HEARD_WITHIN_S):
+            if self._unheard():
+                await asyncio.sleep(1)
+        if unheard := self._unheard():
+            self._problem(f"feed: a listener has not heard of the batches {unheard}")
+        for connection, inbox in self._listeners:
+            for batch, times in Counter(int(one.payload) for one in inbox).items():
+                self._trace.counts["notifications_heard"] += 1
+                if times > 1 or batch not in counts:
+                    self._problem(
+                        f"feed: batch {batch} was announced {times} times, and has {counts.get(batch)} rows"
+                    )
+            connection.close()
+
+    def _unheard(self) -> list[int]:
+        due = [
+            batch
+            for batch, one in self._acknowledged.items()
+            if one.notified and one.sender.ready and one.sender.boots == one.boots
+        ]
+        heard = [
+            {int(one.payload) for one in inbox} for listener, inbox in self._listeners if not listener.broken
+        ]
+        return [batch for batch in due if any(batch not in batches for batches in heard)]
+
+
+async def _listen(session: Session) -> list[Any]:
+    await session.execute("LISTEN feed")
+    return session.inbox.waiting
+
+
+async def _copy(session: Session, data: bytes, chunk_bytes: int) -> None:
+    copy = cast(CopyIn, (await session.execute("COPY feed.rows FROM STDIN")).copy)
+    for at in range(0, len(data), chunk_bytes):
+        await copy.write(data[at : at + chunk_bytes])
+    await copy.finish()

@@ -1,0 +1,21 @@
+"""Watches a rolling upgrade: no node uses a cluster version that one of its members does not speak."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from txndb.sim.machine.brain import NodeBrain
+from txndb.sim.machine.host import SimHost
+
+
+def version_ahead(hosts: Sequence[SimHost]) -> str:
+    """Describe a violation, or return "" if there is none."""
+    nodes = [host.brain.node for host in hosts if host.ready and isinstance(host.brain, NodeBrain)]
+    newest = max(nodes, key=lambda node: node.version_in_use, default=None)
+    if newest is None:
+        return ""
+    members = {member.node for member in newest.all_members()}
+    for node in nodes:
+        if node.node in members and node.options.speaks < newest.version_in_use:
+            return f"node {newest.node} uses version {newest.version_in_use}, which node {node.node} does not speak"
+    return ""
