@@ -234,6 +234,8 @@ _LONG: dict[str, tuple[str, list[tuple[object, ...]]]] = {
     "union": (_joined(" UNION ", "SELECT {} % 2", 1000), [(0,), (1,)]),
     "intersect": (_joined(" INTERSECT ", "SELECT k FROM t WHERE k <> {} + 2", 300), [(1,)]),
     "except": ("SELECT k FROM t EXCEPT " + _joined(" EXCEPT ", "SELECT {} + 2", 1000), [(1,)]),
+    "group by": (f"SELECT count(*) FROM t GROUP BY {_joined(', ', 'k + {}', 1600)}", [(1,)] * 3),
+    "common tables": (f"WITH {_joined(', ', 'c{0} AS (SELECT {0})', 2000)} TABLE c7", [(7,)]),
     "aggregates": (
         f"SELECT {_joined(', ', 'max(k + {})', 1000)} FROM t",
         [tuple(range(3, 1003))],

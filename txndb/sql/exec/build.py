@@ -44,7 +44,7 @@ from txndb.sql.exec.operators.window import Function, Window
 from txndb.sql.exec.program import make_program
 from txndb.sql.exec.table import TableCodec, table_codec
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import OUTER_PARAM, Bound, Case, Col, Const, Places, columns_of, is_volatile
+from txndb.sql.plan.expr import OUTER_PARAM, Bound, Call, Case, Col, Const, Places, columns_of, is_volatile
 from txndb.sql.plan.functions import CATALOG_ROWS
 from txndb.sql.types import group_key, sort_key
 from txndb.sql.types.core import BOOL
@@ -237,22 +237,16 @@ class Builder:
     def group_keys(self, below: ph.Physical, exprs: Sequence[Bound], *, join: bool = False) -> Batch:
         """Hashable keys, equal exactly when SQL's grouping says so. For joins: None if any part is NULL."""
         gen = self.gen(below)
-        parts: list[str] = []
-        names: list[str] = []
-        for expr in exprs:
-            source = gen.value(expr)
-            name = gen.temp()
-            names.append(name)
-            key = group_key(expr.type)
-            if key is not None:
-                source = f"(None if ({name} := {source}) is None else {gen.bind(key, 'key')}({name}))"
-            parts.append(source)
+        parts = [e if (key := group_key(e.type)) is None else Call(e.type, "key", (e,), key) for e in exprs]
         if len(parts) == 1:
-            body = parts[0]
+            body = gen.value(parts[0])
         elif not join:
-            body = f"({', '.join(parts)},)" if parts else "()"
+            body = f"({gen.items(parts)})"
         else:
-            checks = " or ".join(f"({n} := {s}) is None" for n, s in zip(names, parts, strict=True))
+            names = [gen.temp() for _ in parts]
+            checks = " or ".join(
+                f"({n} := {gen.value(e)}) is None" for n, e in zip(names, parts, strict=True)
+            )
             body = f"None if {checks} else ({', '.join(names)})"
         made: Batch = gen.function("rows, p, ctx", f"[{body} for r in rows]")
         return made

@@ -137,7 +137,9 @@ def _plan_call(st: Statement, node: CallProcedure) -> Plan:
 def _check_unnamed(st: Statement) -> None:
     """Common tables that nothing names are not run, but have to be right."""
     while st.unnamed:
-        table, (scope, st.ctes) = st.unnamed.popitem()
+        table, (common, visible) = st.unnamed.popitem()
+        st.ctes, scope = visible[: common.level], common.scope
+        yield_point(len(st.ctes) // 256)
         if isinstance(table.query, ast.Query):
             bind_common(QueryBinder(st), table, scope)
         else:

@@ -8,6 +8,7 @@ from typing import Any, cast
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.rights.acls import CREATE, SELECT
 from txndb.sql.catalog.rowtypes import schemas_for
@@ -87,7 +88,7 @@ class Statement:
         self.outer_count = 0
         self._columns = 0
         self.ctes: list[dict[str, Common]] = []
-        self.unnamed: dict[ast.CommonTable, tuple[Scope, list[dict[str, Common]]]] = {}
+        self.unnamed: dict[ast.CommonTable, tuple[Common, list[dict[str, Common]]]] = {}
         """Common tables that nothing named so far, with what each may see."""
         self.relations: dict[int, None] = {}
         """What of the catalogue is read, by id."""
@@ -164,13 +165,15 @@ class Statement:
 
     def define(self, tables: tuple[ast.CommonTable, ...], scope: Scope) -> None:
         """The common tables of the WITH of a query with this scope."""
-        for i, table in enumerate(tables):
+        names: set[str] = set()
+        for table in tables:
             if isinstance(cast(ast.Statement, table.query), ast.Merge):
                 raise FeatureNotSupportedError("MERGE not supported in WITH query", position=table.pos)
-            if any(table.name == earlier.name for earlier in tables[:i]):
+            if table.name in names:
                 raise sql_error(
                     "42712", f'WITH query name "{table.name}" specified more than once', position=table.pos
                 )
+            names.add(table.name)
             if not isinstance(table.query, ast.Query) and (scope.parent is not None or not self.is_top):
                 message = "WITH clause containing a data-modifying statement must be at the top level"
                 raise sql_error("0A000", message, position=table.pos)
@@ -179,13 +182,16 @@ class Statement:
             {table.name: Common(table, before + (len(tables) if table.recursive else at), scope)}
             for at, table in enumerate(tables)
         ]
-        for at, table in enumerate(tables if self.demands.kept_uses is None else ()):
-            self.unnamed[table] = scope, [*self.ctes, *(frames if table.recursive else frames[:at])]
         self.ctes += frames
+        visible = list(self.ctes) if tables else []
+        for table, frame in zip(tables if self.demands.kept_uses is None else (), frames, strict=False):
+            yield_point(10)
+            self.unnamed[table] = frame[table.name], visible
         self.is_top = False
 
     def find_cte(self, name: str) -> Common | None:
         """The innermost common table of that name."""
+        yield_point(len(self.ctes) // 64)
         for frame in reversed(self.ctes):
             if name in frame:
                 self.unnamed.pop(frame[name].table, None)
