@@ -6,7 +6,15 @@ import msgspec
 
 from txndb.errors import TxndbError, sql_error
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, IndexDesc, TableDesc, is_rowid, rowid_name
+from txndb.sql.catalog.descriptors import (
+    CheckDesc,
+    ColumnDesc,
+    ForeignKeyDesc,
+    IndexDesc,
+    TableDesc,
+    is_rowid,
+    rowid_name,
+)
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.exec.codegen import Batch, Codegen, row_tuple
@@ -26,7 +34,7 @@ from txndb.sql.exec.ddl.defaults import must_name_relations
 from txndb.sql.exec.ddl.drop import drop_defaults
 from txndb.sql.exec.ddl.exclusions import test_exclusions
 from txndb.sql.exec.ddl.foreignkeys import check_types, drop_referring, referring, test_rows, without
-from txndb.sql.exec.ddl.indexes import contains_nulls, filled, without_unused
+from txndb.sql.exec.ddl.indexes import classes_after, contains_nulls, filled, without_unused
 from txndb.sql.exec.ddl.sequences import alter_owned
 from txndb.sql.exec.ddl.stored import (
     bind_checks,
@@ -279,19 +287,20 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     )
     value = assign(c.statement(), _converted(c, table, new, action), new)
     new = _with_default(c, old, new)
-    if (
-        action.using is None
-        and not using
-        and not domain_id
-        and _needs_no_rewrite(column_type(old), column_type(new))
-    ):
+    rewrites = bool(action.using or using or domain_id) or not _needs_no_rewrite(
+        column_type(old), column_type(new)
+    )
+    if rewrites:
+        changed = await _rewrite(c, table, msgspec.structs.replace(new, missing=None), value)
+    else:
         changed = with_column(table, new)
         bind_checks(c, changed)
-    else:
-        changed = await _rewrite(c, table, msgspec.structs.replace(new, missing=None), value)
     c.apply([changed])
     await test_exclusions(c, changed, changed.indexes)
-    await _test_references(c, changed, old.position)
+    for child, key in _foreign_keys_with(c, changed, old.position):
+        check_types(c, child, key)
+        if rewrites:
+            await test_rows(c, child, key)
     return again(c, changed)
 
 
@@ -340,13 +349,11 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Boun
     """The table with its rows and indexes written anew, the column with its new value."""
     first = await allocate_ids(c.kv, 1 + len(table.indexes))
     renewed, held = _held_again(c, with_column(table, new), new.name)
-    changed = msgspec.structs.replace(
-        renewed,
-        primary=msgspec.structs.replace(table.primary, id=first),
-        indexes=tuple(
-            msgspec.structs.replace(index, id=first + i) for i, index in enumerate(table.indexes, 1)
-        ),
+    primary, *indexes = (
+        msgspec.structs.replace(index, id=first + i, classes=classes_after(index, table, renewed))
+        for i, index in enumerate((table.primary, *table.indexes))
     )
+    changed = msgspec.structs.replace(renewed, primary=primary, indexes=tuple(indexes))
     gen = Codegen({col.position: col.position for col in table.columns}, 0)
     cells = [f"r[{p}]" if p != new.position else gen.value(value) for p in range(table.next_position)]
     convert: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
@@ -387,16 +394,14 @@ def _held_again(c: DdlContext, table: TableDesc, name: str) -> tuple[TableDesc, 
     return changed, gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
 
 
-async def _test_references(c: DdlContext, table: TableDesc, position: int) -> None:
-    """Foreign keys of the column and to it hold for its new values, or are refused."""
-    for key in table.foreign_keys:
-        if position in key.columns:
-            check_types(c, table, key)
-            await test_rows(c, table, key)
-    for child, key in referring(c, table):
-        if position in key.referenced and child.id != table.id:
-            check_types(c, child, key)
-            await test_rows(c, child, key)
+def _foreign_keys_with(
+    c: DdlContext, table: TableDesc, position: int
+) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+    """The foreign keys of a column and those that refer to it, each with its table."""
+    own = [(table, key) for key in table.foreign_keys if position in key.columns]
+    to_itself = [(table, key) for key in table.foreign_keys if key.table_id == table.id]
+    others = [(child, key) for child, key in referring(c, table) if child.id != table.id]
+    return own + [(child, key) for child, key in to_itself + others if position in key.referenced]
 
 
 # --- identity and generated columns

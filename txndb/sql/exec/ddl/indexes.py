@@ -97,9 +97,18 @@ def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
             raise FeatureNotSupportedError(f'access method "{node.method}" does not support {what}')
 
 
-def _class_of(element: ast.IndexElement, column: ColumnDesc, method: str) -> str:
+def classes_after(index: IndexDesc, before: TableDesc, after: TableDesc) -> tuple[str, ...]:
+    """An index's operator classes after columns have changed their types; an error if it cannot hold a new type."""
+    classes = []
+    for position, name in zip(index.columns, index.classes or ("",) * len(index.columns), strict=True):
+        default = terms.classes_of(type_by_oid(before.column_at(position).type_oid))[0]
+        classes.append(_class_of("" if name == default else name, after.column_at(position), index.method))
+    return tuple(classes) if index.classes else ()
+
+
+def _class_of(name: str, column: ColumnDesc, method: str) -> str:
     """A column's operator class. Those of other methods than gin all order as the type does."""
-    type_, name = type_by_oid(column.type_oid), element.opclass
+    type_ = type_by_oid(column.type_oid)
     fitting = terms.classes_of(type_)
     if not compares(type_) or (method == "gin" and not (name or fitting[0])):
         raise sql_error(
@@ -132,7 +141,7 @@ def _defined(
         table, where = _held(c, table, node.where, bound, values)
     include = tuple(_included(c, table, name, node.pos) for name in node.include)
     pairs = zip(node.elements, map(table.column_at, positions), strict=True)
-    classes = tuple(_class_of(element, column, node.method) for element, column in pairs)
+    classes = tuple(_class_of(element.opclass, column, node.method) for element, column in pairs)
     return table, IndexDesc(
         0,
         node.name or choose_name(c, table.schema_id, [table.name, *names], "idx", set()),
