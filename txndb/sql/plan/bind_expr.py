@@ -466,9 +466,7 @@ class ExprBinder:
         plan, col = self.subquery(query, "set", position)
         compared = self.operator(op, arg, Col(col.type, -1), position)
         sides = [side.type for side in compared.children()]
-        target = sides[1]
-        if sides[0].oid != target.oid:
-            target = common_type(sides, "IN")
+        target = common_type(sides, "IN").base  # a modifier would round or cut the value that is looked for
         arg = coerce(self.st, arg, target, "i", position=position)
         if col.type.oid != target.oid:
             self._coerce_subquery(plan, target)

@@ -39,7 +39,7 @@ from txndb.sql.types.numeric.decimals import (
     from_digits,
 )
 from txndb.sql.types.ordering import lower_bounds
-from txndb.sql.types.textio import decode_utf8, parse_text_value, text_decoder, text_encoder
+from txndb.sql.types.textio import decode_text, text_decoder, text_encoder
 from txndb.sql.types.typmods import typmod_applier
 
 Encoder = Callable[[Any], bytes]
@@ -195,10 +195,6 @@ def _decode_uuid(data: bytes) -> bytes:
     return bytes(data)
 
 
-def _decode_text(data: bytes) -> str:
-    return str(parse_text_value(decode_utf8(data), DEFAULT_CONTEXT))
-
-
 def _identity(value: bytes) -> bytes:
     return value
 
@@ -291,7 +287,7 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
         decode_bound = binary_decoder(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
         return lambda data: _decode_range(sql_type.oid, data, decode_bound)
     if sql_type.kind == "str":
-        return _decode_text
+        return decode_text
     if sql_type.kind == "int":
         return _struct_decoder(_UINT4, sql_type.name)
     element = element_of(sql_type)

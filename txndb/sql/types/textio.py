@@ -526,7 +526,7 @@ def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
     """Bytes of the text format to a value. Not for NULL."""
     parser = text_parser(sql_type)
     if parser is parse_text_value:
-        return _decode_text
+        return decode_text
 
     def decode(data: bytes) -> Any:
         try:
@@ -538,7 +538,8 @@ def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
     return decode
 
 
-def _decode_text(data: bytes) -> str:
+def decode_text(data: bytes) -> str:
+    """Bytes as a value of type text; 22021 if they are not UTF-8 or hold a zero byte."""
     text = decode_utf8(data)
     return text if b"\0" not in data else str(parse_text_value(text, DEFAULT_CONTEXT))
 

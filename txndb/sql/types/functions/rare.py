@@ -13,7 +13,7 @@ from typing import Any, Final
 from txndb.errors import sql_error
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.numeric import decimals
-from txndb.sql.types.textio import decode_utf8
+from txndb.sql.types.textio import decode_text
 
 FACTORIAL_MAX: Final = 32_177
 """PostgreSQL's NUMERIC holds no larger one."""
@@ -240,7 +240,7 @@ def _must_be_utf8(encoding: str) -> None:
 def convert_from(value: bytes, encoding: str) -> str:
     """Bytes as text."""
     _must_be_utf8(encoding)
-    return decode_utf8(value)
+    return decode_text(value)
 
 
 def convert_to(value: str, encoding: str) -> bytes:
