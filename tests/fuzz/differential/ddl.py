@@ -46,6 +46,9 @@ class Ddl(Dml):
     def _column(self, family: str = "") -> Column:
         return Column(self.name("c"), family or self.comparable(self.pick(self.families)), self.chance(0.3))
 
+    def _referring(self, family: str) -> str:
+        return self.pick((family, *comparable_with(family)))
+
     def _type(self, family: str) -> str:
         return self.pick(FAMILIES[family].types)
 
@@ -72,11 +75,11 @@ class Ddl(Dml):
         if parents and self.chance(0.75):
             parent = self.pick(parents)
             key = self.pick(parent.keys).columns
-            referring = [self._column(self.pick(comparable_with(column.family))) for column in key]
+            referring = [self._column(self._referring(column.family)) for column in key]
             columns[-1:] = referring
             constraints.append(clause("{}", self._references(referring, parent, key)))
         table = Table(self.name("t"), tuple(columns))
-        key = self.some(_ordered(table), 2) if _ordered(table) else []
+        key = self.some(_ordered(table), self.pick((1, 1, 2))) if _ordered(table) else []
         if key and self.chance(0.75):
             kind = self.pick(("PRIMARY KEY", "PRIMARY KEY", "UNIQUE"))
             constraints.append(clause(f"CONSTRAINT {self.name('k')} {kind} ({_names(key)})"))
@@ -136,6 +139,24 @@ class Ddl(Dml):
         nulls = self.optional(0.15, lambda: clause(" NULLS NOT DISTINCT"))
         return sql(
             f"CREATE {self.pick(('', '', 'UNIQUE '))}{head} ({{}}){{}}{{}}{{}}", keys, include, nulls, where
+        )
+
+    # --- sequences
+
+    def create_sequence(self) -> Node:
+        options = (" AS smallint", " INCREMENT 3", " MINVALUE -2", " MAXVALUE 7", " START 2", " CYCLE")
+        return sql("CREATE SEQUENCE numbers{}", listed(map(clause, self.some(options, 4)), " "))
+
+    def use_sequence(self) -> Node:
+        """Draw numbers, or set the next one. Other changes of a sequence may leave a gap, and are not drawn."""
+        number = self.word("small")
+        return self.pick(
+            (
+                sql("SELECT nextval('numbers'), currval('numbers') FROM generate_series(1, {})", number),
+                sql("SELECT nextval('numbers'), lastval()"),
+                sql(f"SELECT setval('numbers', {{}}, {self.chance(0.5)}), nextval('numbers')", number),
+                sql(f"ALTER SEQUENCE numbers RESTART{self.pick(('', f' WITH {number.value}'))}"),
+            )
         )
 
     # --- changes

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from tests.fuzz.differential.expressions import Scope, scope_of
 from tests.fuzz.differential.queries import Queries
-from tests.fuzz.differential.schema import Column, Table
+from tests.fuzz.differential.schema import Column, Index, Table
 from tests.fuzz.differential.tree import Node, Statement, clause, listed, sql
 from tests.fuzz.differential.values import FAMILIES
 
@@ -103,6 +103,15 @@ class Dml(Queries):
 
     def _delete(self, table: Table) -> Statement:
         return Statement(sql(f"DELETE FROM {table.name}{{}}", self._selection(table, "USING")))
+
+    def change_key(self, table: Table, key: Index) -> Statement:
+        """Delete the rows with some value in a key that foreign keys refer to, or give them another."""
+        column = self.pick(key.columns)
+        where = self.restrict(Node(column.family, column.name), "=")
+        if self.chance(0.5):
+            return Statement(sql(f"DELETE FROM {table.name} WHERE {{}}", where))
+        node = sql(f"UPDATE {table.name} SET {column.name} = {{}} WHERE {{}}", self._cell(column), where)
+        return Statement(node, lazy=True)
 
     def _merge(self, table: Table) -> Statement:
         """Merge one source row, so that the order of inserts and updates does not matter."""

@@ -28,7 +28,7 @@ _INDEXES: Final = """
     FROM pg_index JOIN pg_class c ON c.oid = indexrelid
     WHERE relnamespace = current_schema()::regnamespace ORDER BY relname"""
 _CONSTRAINTS: Final = """
-    SELECT conrelid::regclass, conname FROM pg_constraint
+    SELECT conrelid::regclass, conname, conindid::regclass, contype FROM pg_constraint
     WHERE connamespace = current_schema()::regnamespace AND conparentid = 0 AND conname ~ '^k' ORDER BY conname"""
 
 
@@ -48,6 +48,7 @@ class Index:
     columns: tuple[Column, ...]
     is_key: bool
     """Whether ON CONFLICT and a foreign key can name its columns."""
+    is_referenced: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +78,7 @@ def read_tables(query: Query, indexed: Mapping[str, list[Node]]) -> list[Table]:
     rows, indexes, constraints = query(_COLUMNS), query(_INDEXES), query(_CONSTRAINTS)
     definitions = [index[2] for index in indexes if index[3] == "t"] + [row[7] or "" for row in rows]
     unique = set(_NAME.findall(" ".join(definitions)))
+    referenced = {index for _, _, index, kind in constraints if kind == "f"}
     tables = []
     for name, kind, is_partition in dict.fromkeys(tuple(row[:3]) for row in rows):
         columns = {
@@ -84,17 +86,21 @@ def read_tables(query: Query, indexed: Mapping[str, list[Node]]) -> list[Table]:
             for table, _, _, _, column, family, not_null, generated in rows
             if table == name
         }
-        own = tuple(
-            Index(
-                index,
-                tuple(columns[c] for c in _NAME.findall(text) if c in columns)[: int(count)],
-                key == "t",
-            )
-            for table, index, text, _, key, count in indexes
-            if table == name
-        )
-        names = tuple(constraint for table, constraint in constraints if table == name)
+        own = []
+        for table, index, text, _, is_key, count in indexes:
+            if table == name:
+                keys = tuple(columns[c] for c in _NAME.findall(text) if c in columns)[: int(count)]
+                own.append(Index(index, keys, is_key == "t", index in referenced))
+        names = tuple(constraint for table, constraint, _, _ in constraints if table == name)
         tables.append(
-            Table(name, tuple(columns.values()), kind, is_partition == "t", own, names, tuple(indexed[name]))
+            Table(
+                name,
+                tuple(columns.values()),
+                kind,
+                is_partition == "t",
+                tuple(own),
+                names,
+                tuple(indexed[name]),
+            )
         )
     return tables

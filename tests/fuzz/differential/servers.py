@@ -31,9 +31,11 @@ BY_POSTGRES: Final = {
     "PostgreSQL cannot alter what a view, a row type or a pending check uses": r"ALTER (0A000|55006) ",
     "PostgreSQL tells a domain from its base type": r"\w+ 42(883|804|846) .*\b(positive|amount|word)\b",
     "PostgreSQL has no hash or BRIN index for the type": r'CREATE 42704 .* access method "(brin|hash)"',
-    "PostgreSQL has an internal error": r"\w+ (XX000|42883 .*anyarray pg_catalog)",
+    "PostgreSQL has an internal error": r"\w+ (XX000|42883 (?=.*anyarray).*pg_catalog)",
+    "PostgreSQL takes a row constructor for a list even if it is cast": r"\w+ 42601 subquery has too few",
 }
 BY_TXNDB: Final = {
+    "txndb has a deferred check pending after an assignment that changed nothing": r"\w+ 55006 .* pending trigger",
     "txndb refuses it": r"\w+ 0A000 ",
     "txndb rejects a deferrable arbiter before a row needs it": r"INSERT 55000 ON CONFLICT does not support",
 }
@@ -174,7 +176,10 @@ class Servers:
         text, params = statement.written()
         if text.startswith(_TRANSACTION_CONTROL):
             return compare(statement, self.postgres.send(text), self.txndb.send(text))
-        if statement.lazy and (planned := self.postgres.attempt(f"EXPLAIN {text}", params)).error[:2] == "22":
+        if statement.lazy and (planned := self.postgres.attempt(f"EXPLAIN {text}", params)).error[:2] in (
+            "22",
+            "23",
+        ):
             return Verdict(EXCLUDED, planned, Reply(), FAILING_CONSTANT)
         keep, undo = self.postgres.begin()
         expected, actual = self.postgres.send(text, params), Reply()

@@ -114,6 +114,7 @@ class Trial:
     def _set_up(self) -> None:
         for text in (f"SET timezone = '{self.rng.choice(TIME_ZONES)}'", *USER_TYPES.values()):
             self._check(Statement(sql(text)))
+        self._check(Statement(self.writer.create_sequence()))
         for _ in range(self.rng.randint(2, 3)):
             self._add_table()
 
@@ -147,6 +148,10 @@ class Trial:
             if undo:
                 self._check(Statement(sql("SAVEPOINT s")))
             self._change()
+            if self.rng.random() < 0.4:
+                self._change_key()
+            if self.rng.random() < 0.2:
+                self._check(Statement(self.writer.use_sequence()))
             if block and self.rng.random() < 0.2:
                 self._query()
             if undo:
@@ -167,6 +172,11 @@ class Trial:
                 self._add_table()
         elif self._check(replace(self.writer.dml(table), bind=self.rng.random() < 0.5)):
             self._compare([table])
+
+    def _change_key(self) -> None:
+        keys = [(table, key) for table in self._targets() for key in table.keys if key.is_referenced]
+        if keys:
+            self._check(replace(self.writer.change_key(*self.rng.choice(keys)), bind=self.rng.random() < 0.5))
 
     def _compare(self, tables: Sequence[Table]) -> None:
         for table in tables:
