@@ -221,7 +221,7 @@ def run(rows: int = ROWS, many: int = MANY_ROWS, only: str = "") -> str:
     lines = [f"| {' | '.join(HEADING)} |", "|---" * len(HEADING) + "|"]
     with tempfile.TemporaryDirectory(prefix="txndb-real-") as directory:
         base = Path(directory)
-        with LocalCluster(base, 3) as cluster, postgresql(base) as peer:
+        with LocalCluster(base, 3, ["--cache", "16MB"]) as cluster, postgresql(base) as peer:
             wait_replicated(cluster.nodes)
             ours = [node.url for node in cluster.nodes]
             streamed = large_result(ours[0], cluster.nodes[0].info.pid)

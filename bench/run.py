@@ -162,7 +162,7 @@ def run(seconds: float, pairs: int) -> str:
     rows: list[tuple[str, str, str, str]] = []
     with tempfile.TemporaryDirectory(prefix="txndb-bench-") as directory:
         base = Path(directory)
-        with LocalCluster(base, 3) as cluster, postgresql(base) as peer:
+        with LocalCluster(base, 3, ["--cache", "16MB"]) as cluster, postgresql(base) as peer:
             idle_rows = process_rows(cluster)
             urls = [node.url for node in cluster.nodes]
             for figure in FIGURES:

@@ -1,6 +1,6 @@
 # Build from the repository's top: docker build -f cluster/compose/Dockerfile -t txndb .
 FROM python:3.11-slim
-RUN useradd --create-home --uid 1000 txndb && install -d -o txndb /data /ca /certs
+RUN useradd --create-home --uid 1000 txndb && install -d -o txndb -m 700 /data /ca && install -d -o txndb /certs
 WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 COPY txndb ./txndb

@@ -3,9 +3,8 @@
 #   kubectl create secret generic txndb-certs --from-file node-certs
 #   kubectl apply -f cluster/kubernetes/txndb.yaml
 #   kubectl exec -it txndb-0 -- txndb sql -e '\password'
-# Pod 0 founds the cluster on its first start; the others join it. Afterwards each restarts from its own volume. Never
-# delete pod 0's volume while the others live: without its data it would found a second cluster. Replace its start by
-# `--join txndb-1.txndb:7433` first if it was lost.
+# Pod 0 founds the cluster when pods 0 to 2 are all empty. If it loses its volume, it joins the others as a new member.
+# With more replicas, name them all in --join.
 # Loopback is trusted, and with it port-forward and sidecar proxies: with a service mesh, give --hba.
 # A cluster that runs without certificates cannot roll over to this: scale it to 0 first.
 apiVersion: v1
@@ -59,8 +58,8 @@ spec:
           command: [sh, -c]
           args:
             - |
-              join=
-              [ "$HOSTNAME" = txndb-0 ] || join="--join txndb-0.txndb:7433"
+              join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
+              [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
                 --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock kernel $join
           ports:

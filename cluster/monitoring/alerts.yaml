@@ -32,6 +32,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} takes no new data"
+      - alert: TxndbWritesStall
+        expr: rate(txndb_write_stall_seconds_total[5m]) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} holds writes back: its disk does not keep up with compactions"
       - alert: TxndbDiskFillsUp
         expr: predict_linear(txndb_disk_free_bytes[1h], 6 * 3600) < 1e9
         for: 15m

@@ -190,3 +190,42 @@ def test_the_command_line(tmp_path):
     ]
     run("backup", "restore", place, "--url", new)
     assert "42" in run("sql", new, "-e", 'TABLE "A b"')
+
+
+def test_another_cluster_does_not_hide_a_backup_unless_it_says_so(one, other, tmp_path):
+    one.execute("CREATE TABLE t AS SELECT 1 AS v")
+    one.execute(f"BACKUP INTO '{tmp_path}'")
+    assert code(other, f"BACKUP INTO '{tmp_path}'") == "55000"
+    assert code(other, f"BACKUP INTO LATEST IN '{tmp_path}' WITH allow_other_cluster") == "55000"
+    other.execute(f"BACKUP INTO '{tmp_path}' WITH allow_other_cluster")
+    clusters = [row[6] for row in rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH details")]
+    assert len(set(clusters)) == 2
+    listed = CliRunner().invoke(main, ["backup", "list", str(tmp_path)]).stdout
+    assert all(cluster in listed for cluster in clusters)
+
+
+@pytest.mark.parametrize("fault", ["58030", "58P01"], ids=["damaged", "missing"])
+def test_a_bad_manifest_hides_no_other_backup_and_blocks_no_new_one(one, other, tmp_path, fault):
+    one.execute("CREATE TABLE t AS SELECT 1 AS v")
+    (first,) = rows(one, f"BACKUP INTO '{tmp_path}'")
+    one.execute(f"BACKUP INTO '{tmp_path}' WITH no_hold")
+    latest = max(tmp_path.glob("*.manifest"))
+    latest.write_bytes(b"garbage") if fault == "58030" else latest.unlink()
+    assert rows(other, f"SHOW BACKUPS IN '{tmp_path}'") == [first]
+    assert any("cannot be used" in str(notice) for notice in other.notices)
+    assert code(other, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files") == fault
+    assert code(other, f"RESTORE FROM '{tmp_path}'") == fault  # not the earlier one in silence
+    other.execute(f"RESTORE FROM '{tmp_path}' AS OF SYSTEM TIME '{first[4]}'")
+    assert rows(other, "TABLE t") == [(1,)]
+    one.execute("INSERT INTO t VALUES (2)")
+    for into in ("LATEST IN ", ""):
+        one.execute(f"BACKUP INTO {into}'{tmp_path}'")
+        other.execute("DROP TABLE t")
+        other.execute(f"RESTORE FROM '{tmp_path}'")
+        assert rows(other, "TABLE t") == [(1,), (2,)]
+
+
+def test_the_files_of_a_backup_that_failed_are_no_fault(one, tmp_path):
+    one.execute(f"BACKUP INTO '{tmp_path}'")
+    (tmp_path / "20990101T000000.000000Z-00000000").mkdir()
+    assert len(rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files")) == 1

@@ -78,3 +78,21 @@ def test_a_follower_keeps_enough_to_start_again_and_catches_up() -> None:
 
 def test_p1_a_full_disk_refuses_what_fills_an_index() -> None:
     assert brings_data(IngestCommand(1, 1, Timestamp(1), [(b"\x80key", b"value")]))
+
+
+@pytest.mark.parametrize("behind", ["leader", "followers"])
+def test_writes_wait_for_engines_that_are_behind_and_reads_go_on(behind: str, monkeypatch) -> None:
+    world = table()
+    first = leader(world)
+    nodes = [world.node(n) for n in (1, 2, 3) if (n == first) == (behind == "leader")]
+    connection = world.connect(first)
+    with monkeypatch.context() as patch:
+        for node in nodes:
+            patch.setattr(node.engine, "is_behind", lambda: True)
+        world.wait(0.2)
+        insert = world.loop.create_task(connection.execute("INSERT INTO t VALUES (1, 'x')"))
+        world.wait(1.5)
+        assert not insert.done() and leader(world) == first
+        assert world.at(first, "SELECT v FROM t WHERE k = 2") == []
+        assert all(node.metrics()["txndb_write_stall_seconds_total"] > 1 for node in nodes)
+    assert world.finish(insert).tag == "INSERT 0 1"

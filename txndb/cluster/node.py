@@ -686,6 +686,8 @@ class Node:
             "txndb_raft_entries_applied_total": float(store.applied_count),
             "txndb_peers_connected": float(len(self.live_peers)),
             "txndb_disk_has_room": float(store.has_room),
+            "txndb_write_stalled": float(store.is_stalled),
+            "txndb_write_stall_seconds_total": store.stalled_s,
             "txndb_cluster_version": float(self.version.in_use),
             "txndb_nearby_reads_total": self.nearby.served_count,
             **self.health.metrics(),

@@ -148,7 +148,7 @@ class Leaseholder:
         """Leadership is being handed over: nothing is served any more in this term (L4)."""
         self.meter = Meter(clock.source.monotonic_us())
         self.writes_from_us = 0
-        """New writes wait until then: a snapshot under way must not be outrun (G8)."""
+        """New writes wait until then: a snapshot under way must not be outrun (G8), nor the engine's compactions."""
         self._closing_until_us = 0
         self._merging: Proposal | None = None
         """A freeze or a merge that has not applied yet: nobody is served meanwhile."""

@@ -94,7 +94,9 @@ class ServerBody:
         transport: Transport,
         event: Callable[[str], None] = stderr_event,
         fatal: Callable[[BaseException], None] = end_process,
+        cache_bytes: int | None = None,
     ) -> None:
+        self._cache_bytes = cache_bytes
         self._workers: tuple[ThreadIo | InlineIo, ...] = (
             (InlineIo(), InlineIo()) if data is None else (ThreadIo("txndb-log"), ThreadIo("txndb-engine"))
         )
@@ -117,9 +119,12 @@ class ServerBody:
             from txndb.storage.memory import MemoryEngine
 
             return MemoryEngine()
+        from txndb.server.cachesize import default_cache_bytes
         from txndb.storage.rocks import RocksEngine
 
-        return RocksEngine(str(self._data.engine_path), self.fatal)
+        return RocksEngine(
+            str(self._data.engine_path), self.fatal, self._cache_bytes or default_cache_bytes()
+        )
 
     def open_scratch(self) -> Scratch:
         """A temporary file, whose worker starts with the first of them."""

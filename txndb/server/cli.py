@@ -46,6 +46,9 @@ def fail(message: str, exit_code: int) -> NoReturn:
 @click.option("--advertise", metavar="HOST[:PORT]", help="The --rpc address as other nodes reach it.")
 @click.option("--join", default="", metavar="ADDR,…", help="Join the cluster these nodes belong to.")
 @click.option(
+    "--init", is_flag=True, help="On one node only: found the cluster if no node of --join is in one yet."
+)
+@click.option(
     "--locality", default="", metavar="K=V,…", help="Where this node is, outermost first: region=eu,zone=a."
 )
 @click.option(
@@ -59,6 +62,7 @@ def fail(message: str, exit_code: int) -> NoReturn:
     "--clock", default="auto", show_default=True, metavar="SOURCE", help="auto, kernel or fixed:MICROSECONDS."
 )
 @click.option("--store", type=click.Choice(["rocksdb", "memory"]), default="rocksdb", show_default=True)
+@click.option("--cache", metavar="SIZE", help="RocksDB's block cache.  [default: 1/8 of a core's memory]")
 @click.option(
     "--ready-file", type=click.Path(path_type=Path, dir_okay=False), help="Write the addresses here as JSON."
 )
@@ -94,6 +98,8 @@ def start(
     settings: tuple[str, ...],
     stop_with_stdin: bool,
     hold_version: int | None,
+    init: bool,
+    cache: str | None,
 ) -> None:
     """Run a node. The first one, without --join, founds a new cluster."""
     gc.set_threshold(*GC_THRESHOLDS)  # before the imports, which make many objects and little garbage
@@ -103,6 +109,8 @@ def start(
 
     if data_dir is None and store != "memory":
         raise click.UsageError("--data DIR is required (or --store memory, which keeps nothing).")
+    if cache is not None and store == "memory":
+        raise click.UsageError("--cache is for --store rocksdb.")
     try:
         config = configs.ServerConfig(
             data_dir=data_dir,
@@ -123,6 +131,8 @@ def start(
             settings=configs.parse_settings(settings),
             stop_with_stdin=stop_with_stdin,
             hold_version=hold_version,
+            init=init,
+            cache_bytes=configs.parse_cache(cache) if cache is not None else None,
         )
     except TxndbError as e:
         fail(explain(e), EXIT_CANNOT_START)

@@ -67,6 +67,10 @@ class ServerConfig:
     """The directory of certificates: with it all ports speak TLS."""
     hba: Path | None = None
     """The rules for clients, instead of the default ones."""
+    cache_bytes: int | None = None
+    """The size of RocksDB's block cache. None: what suits the machine."""
+    init: bool = False
+    """Whether an empty node founds the cluster once all nodes of `join` have said that they are in none."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """The three listeners, with what the data directory remembers filled in; `ConfigError` if one may not be."""
@@ -163,6 +167,15 @@ def parse_limits(texts: Sequence[str]) -> NodeLimits:
             raise ConfigError(f"--limit {text}: expected 1 … {CEILINGS.get(key, 'any')}")
         given[key] = number
     return NodeLimits(**given)
+
+
+def parse_cache(text: str) -> int:
+    """Parse the size of `--cache`, such as 512MB."""
+    found = _NUMBER.match(text.strip())
+    size = int(float(found[1]) * _BYTES.get(found[2], 0)) if found else 0
+    if not _BYTES["MB"] <= size < 1 << 50:
+        raise ConfigError(f"--cache {text}: expected a size of at least 1MB, with a unit: kB, MB, GB")
+    return size
 
 
 def parse_settings(texts: Sequence[str]) -> dict[str, str]:

@@ -132,10 +132,10 @@ class NodeProcess:
         for name in ("sql", "http"):
             await self._bind(name, listeners[name], look)  # before anything is founded or joined
         rpc = await self._bind("rpc", rpc_at, transport.listen)
-        self._body = body = ServerBody(self._data, source, transport)
+        self._body = body = ServerBody(self._data, source, transport, cache_bytes=config.cache_bytes)
         body.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(body)
-        await node.start(self._others(node, rpc), self._advertised(rpc))
+        await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
         gate = access.gate(node)
         sql = await self._start_sql(node, listeners["sql"], access, gate)
         http = await self._start_http(node, listeners["http"], access, gate)
@@ -147,7 +147,7 @@ class NodeProcess:
         await transport.set_serving(True)
         self.ready = self._ready_info(sql, rpc, http, node.status())
         if config.ready_file is not None:
-            write_atomically(config.ready_file, msgspec.json.encode(self.ready) + b"\n")
+            write_atomically(config.ready_file, msgspec.json.encode(self.ready) + b"\n", 0o644)
         return self.ready
 
     async def retired(self) -> None:
@@ -238,6 +238,20 @@ class NodeProcess:
                     where = f"{listener.host}:{listener.port}"
                     raise StoreError(f"cannot listen on --{name} {where}: {errno_text(e)}") from None
 
+    async def _to_join(self, node: Node, transport: ServerTransport, rpc: str) -> list[str]:
+        """The addresses through which the node joins or finds its cluster. Without any, an empty node founds one."""
+        from txndb.server import founding
+
+        others = self._others(node, rpc)
+        if node.cluster_id:
+            return others
+        transport.answer_until_started(
+            founding.METHOD, founding.FOUNDER if self.config.init else founding.EMPTY
+        )
+        return (
+            [] if self.config.init and await founding.must_found(transport, others, stderr_event) else others
+        )
+
     def _others(self, node: Node, rpc: str) -> list[str]:
         """--join without this node's own address, so that all nodes may be given one list."""
         own = {rpc, self._advertised(rpc)}
@@ -245,7 +259,7 @@ class NodeProcess:
         if host in ("0.0.0.0", "127.0.0.1", "localhost"):
             own |= {f"localhost:{port}", f"127.0.0.1:{port}"}
         others = [address for address in self.config.join if address not in own]
-        if self.config.join and not others and not node.cluster_id:
+        if self.config.join and not others and not node.cluster_id and not self.config.init:
             hint = "Name a member of the cluster, or leave --join out to found a new one."
             raise ConfigError(f"--join {self.config.join[0]} is this node's own address", hint=hint)
         return others
@@ -361,6 +375,7 @@ def stop_at_end_of_input(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -
 def run_node(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> tuple[int, str]:
     """Run a node in this process; the exit code, and the line that says why if it is not 0."""
     log_to_stderr()
+    umask = os.umask(0o077)  # RocksDB has no option for the mode of its files
     try:
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(serve(config, announce))
@@ -368,6 +383,8 @@ def run_node(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> tup
         return EXIT_CANNOT_START, explain(e)
     except OSError as e:
         return EXIT_CANNOT_START, f"cannot start: {e.strerror or e}{f': {e.filename}' if e.filename else ''}"
+    finally:
+        os.umask(umask)
     return EXIT_OK, ""
 
 

@@ -63,9 +63,12 @@ def _run(url: str | None, sql: str) -> None:
                 work.result()
             except KeyboardInterrupt:
                 conn.cancel()
-            for _, kind, target, since, until, size in work.result():
+            for _, kind, target, since, until, size, *cluster in work.result():
                 covered = f"at {until}" if kind == "full" else f"from {since} to {until}"
-                click.echo(f"{kind} backup of {target} {covered}, {decimal(size)}")
+                click.echo(
+                    f"{kind} backup of {target} {covered}, {decimal(size)}"
+                    + "".join(f", cluster {one}" for one in cluster)
+                )
             for notice in conn.notices:
                 click.echo(notice, err=True)
     except Error as error:
@@ -90,6 +93,7 @@ def command() -> None:
 @_tables
 @click.option("--incremental", is_flag=True, help="Only what has changed since the latest backup there.")
 @click.option("--no-hold", is_flag=True, help="No increment will follow: keep no old versions for one.")
+@click.option("--allow-other-cluster", is_flag=True, help="Write behind the backups of another cluster.")
 def create(
     location: str,
     url: str | None,
@@ -97,10 +101,12 @@ def create(
     tables: tuple[str, ...],
     incremental: bool,
     no_hold: bool,
+    allow_other_cluster: bool,
 ) -> None:
     """Back up the cluster while it serves."""
     into = "LATEST IN " * incremental + quote_literal(location)
-    _run(url, f"BACKUP {_target(databases, tables)} INTO {into}" + " WITH no_hold" * no_hold)
+    options = ", ".join(["no_hold"] * no_hold + ["allow_other_cluster"] * allow_other_cluster)
+    _run(url, f"BACKUP {_target(databases, tables)} INTO {into}" + (f" WITH {options}" if options else ""))
 
 
 @command.command()
@@ -141,8 +147,8 @@ def restore(
 @_location
 @_url
 def list_(location: str, url: str | None) -> None:
-    """Show the backups and the times they cover. Needs no cluster."""
-    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)}")
+    """Show the backups, the times they cover and their clusters. Needs no cluster."""
+    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)} WITH details")
 
 
 @command.command()
@@ -150,5 +156,5 @@ def list_(location: str, url: str | None) -> None:
 @_url
 def verify(location: str, url: str | None) -> None:
     """Read every file and compare its checksum. Needs no cluster."""
-    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)} WITH check_files")
+    _run_alone(url, f"SHOW BACKUPS IN {quote_literal(location)} WITH check_files, details")
     click.echo("all files are intact")

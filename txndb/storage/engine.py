@@ -72,6 +72,9 @@ class Engine(Reader, Protocol):
     def needs_flush(self) -> bool:
         """Whether the write buffer has grown enough that the owner should `sync()` and `flush_memtables()`."""
 
+    def is_behind(self) -> bool:
+        """Whether background work has piled up so far that the owner should hold new data back. Writes never wait."""
+
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
         """Roughly how many bytes the keys in [start, end) take."""
 

@@ -72,6 +72,9 @@ class MemoryEngine:
     def needs_flush(self) -> bool:
         return False
 
+    def is_behind(self) -> bool:
+        return False
+
     def checkpoint(self, path: str) -> None:
         os.makedirs(path)
         with open(os.path.join(path, _IMAGE_NAME), "wb") as file:

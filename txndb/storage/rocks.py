@@ -16,7 +16,10 @@ Invariants
 6. A scan ends at the end of its span or with an error. The binding's `items` ends silently at a damaged block; its raw
    iterators say so, and cost about the same.
 
-Memory: `BLOCK_CACHE_BYTES` + about `FLUSH_BYTES` of memtable + table readers, to keep a node below 150 MB.
+7. RocksDB never stalls a write: that would stop the event loop. Its own limits are out of reach, and the owner asks
+   `is_behind` and holds new data back instead.
+
+Memory: the block cache, about `FLUSH_BYTES` for each memtable that is not written out yet, and table readers.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ from rocksdict import WriteBatch as RocksBatch
 from txndb.errors import CorruptionError, StoreError, TxndbError
 from txndb.storage.engine import DELETE, PUT, WriteBatch
 
-BLOCK_CACHE_BYTES: Final = 16 * 1024 * 1024
+CACHE_BYTES_MIN: Final = 16 * 1024 * 1024
 FLUSH_BYTES: Final = 16 * 1024 * 1024
 WRITE_BUFFER_BYTES: Final = 4 * FLUSH_BYTES
 FORCED_FLUSH_BYTES: Final = 5 * FLUSH_BYTES // 2
@@ -51,6 +54,13 @@ OP_OVERHEAD_BYTES: Final = 48
 APPROXIMATE_PAIRS_MAX: Final = 10_000
 LOG_TOTAL_BYTES_MAX: Final = 1 << 40
 """Out of reach: a total log size above this bound would make RocksDB switch memtables itself."""
+BACKLOG_MAX: Final = {
+    "rocksdb.num-immutable-mem-table": 3,
+    "rocksdb.num-files-at-level0": 24,
+    "rocksdb.estimate-pending-compaction-bytes": 64 << 30,
+}
+"""The engine is behind with this much unfinished background work. RocksDB's own defaults are much the same."""
+_OUT_OF_REACH: Final = 1 << 20
 
 
 class RocksEngine:
@@ -58,9 +68,13 @@ class RocksEngine:
     read, before whoever asked: the process must end, for it would go on leading what it cannot serve."""
 
     def __init__(
-        self, path: str, on_read_failure: Callable[[BaseException], None] = lambda error: None
+        self,
+        path: str,
+        on_read_failure: Callable[[BaseException], None] = lambda error: None,
+        cache_bytes: int = CACHE_BYTES_MIN,
     ) -> None:
-        self._db = _open(path)
+        self._db = _open(path, _options(cache_bytes))
+        self._may_be_behind = True
         self._on_read_failure = on_read_failure
         self._path = path
         self._lock = threading.Lock()
@@ -171,6 +185,16 @@ class RocksEngine:
         except Exception as error:  # the binding raises plain Exception
             raise self._poison("a memtable flush", error) from error
         self._unflushed_bytes = 0
+        self._may_be_behind = True
+
+    def is_behind(self) -> bool:
+        """Only a new memtable adds to the backlog, so RocksDB is not asked again once it has worked all of it off."""
+        if not self._may_be_behind or self._closed:
+            return False
+        backlog = {name: int(self._db.property_value(name) or 0) for name in BACKLOG_MAX}
+        behind = any(backlog[name] >= most for name, most in BACKLOG_MAX.items())
+        self._may_be_behind = behind or backlog["rocksdb.num-immutable-mem-table"] > 0
+        return behind
 
     def needs_flush(self) -> bool:
         return self._unflushed_bytes >= FLUSH_BYTES
@@ -236,9 +260,10 @@ def _overlap_share(first: bytes, last: bytes, start: bytes, end: bytes) -> float
     return 1.0 if width == 0 else min(1.0, max(0.0, (high - low) / width))
 
 
-def _open(path: str) -> Rdict:
+def _open(path: str, options: Options) -> Rdict:
     try:
-        return Rdict(path, _options())
+        # Unless the column family is named, the binding takes its options from the store, without filter and cache.
+        return Rdict(path, options, column_families={"default": options})
     except Exception as error:  # the binding raises plain Exception
         text = _words(error)
         if text.startswith("Corruption"):
@@ -267,18 +292,22 @@ def _unreadable(path: str, error: Exception) -> TxndbError:
     return StoreError(f"a read of the store in {path} failed: {text}")
 
 
-def _options() -> Options:
+def _options(cache_bytes: int) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
-    options.set_max_write_buffer_number(4)
+    options.set_max_write_buffer_number(64)
+    options.set_level_zero_slowdown_writes_trigger(_OUT_OF_REACH)
+    options.set_level_zero_stop_writes_trigger(_OUT_OF_REACH)
+    options.set_soft_pending_compaction_bytes_limit(0)
+    options.set_hard_pending_compaction_bytes_limit(0)
     options.set_max_total_wal_size(LOG_TOTAL_BYTES_MAX)
     options.set_max_open_files(256)
     options.set_keep_log_file_num(2)
     options.set_max_log_file_size(1024 * 1024)
     options.set_compression_type(DBCompressionType.lz4())
     table = BlockBasedOptions()
-    table.set_block_cache(Cache(BLOCK_CACHE_BYTES))
+    table.set_block_cache(Cache(cache_bytes))
     table.set_bloom_filter(10, False)
     table.set_cache_index_and_filter_blocks(True)
     # One index block a file outgrows a shard of the cache (512 KiB) at about two million rows; from then on every

@@ -88,6 +88,7 @@ class Upkeep:
     # -- time ----------------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
+        self._node.store.look_at_engine(TICK_S)
         store = self._node.store
         store.tick()
         self._node.calls.sweep()

@@ -219,6 +219,9 @@ class Store:
         self._closed = False
         self._room = Room()
         """As last looked at by `look_at_disk`."""
+        self.is_stalled = False
+        """Whether new data is held back until the engine has caught up."""
+        self.stalled_s = 0.0
         self.flush_count = 0
         self.applied_count = 0
         self.elections_won = self.leases_lost = 0
@@ -248,6 +251,10 @@ class Store:
     def absent(self) -> set[NodeId]:
         """Members that no range stays awake for, until `on_back`."""
         return self._room.absent
+
+    @property
+    def _takes_data(self) -> bool:
+        return self._room.for_entries and not self.is_stalled
 
     def write(self, batch: WriteBatch) -> None:
         """Write to the engine. A failure is the end of this node (P1), not an answer to whoever asked."""
@@ -356,7 +363,7 @@ class Store:
         slot = self.slot_of(envelope.range_id, message.to)
         if slot is None or isinstance(message, SnapshotMessage):
             return  # snapshots are stepped by `on_snapshot`, when their data has arrived
-        if not self._room.for_entries and isinstance(message, Append) and _bring_data(message.entries):
+        if not self._takes_data and isinstance(message, Append) and _bring_data(message.entries):
             return
         slot.replica.step(message)
         self._carry_out(slot)
@@ -739,7 +746,7 @@ class Store:
     def may_hold(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
         """Whether a replica can take a snapshot of these keys now (invariant 4). Of a left half's from before its
         split and its right half's, whichever comes second is sent again."""
-        if slot.gone or slot.is_replaced or descriptor.range_id in self._births or not self._room.for_entries:
+        if slot.gone or slot.is_replaced or descriptor.range_id in self._births or not self._takes_data:
             return False
         claims = [claim for other in self.slots.values() if other is not slot for claim in other.claims()]
         claims += [*self._births.values(), *(claim for held in self._ending.values() for claim in held)]
@@ -843,6 +850,18 @@ class Store:
         if count >= self._raft_options.truncate_entries_min:
             return True
         return count >= 0 and log.longest_tail(LOG_TRUNCATE_BYTES_MIN) > log.first_index()
+
+    def look_at_engine(self, period_s: float) -> None:
+        """Stall writes while the engine is behind: followers take no data, and leaseholders park commits until the
+        next look. Heartbeats and reads go on."""
+        self.is_stalled = self.engine.is_behind()
+        if not self.is_stalled:
+            return
+        self.stalled_s += period_s
+        until_us = self.body.time.monotonic_us() + round(2e6 * period_s)
+        for replica in self.leaders():
+            if replica.leaseholder is not None:
+                replica.leaseholder.writes_from_us = max(replica.leaseholder.writes_from_us, until_us)
 
     async def look_at_disk(self) -> None:
         """Proposals are refused before the reserve is touched; it is set aside again when there is room (P1)."""

@@ -6,6 +6,8 @@
     addresses   JSON: where this node listened last
 
 The lock is the kernel's: it goes with the process, however it ends, so there is never a stale one to remove.
+
+Only the owner may read any of it: rows and password verifiers are not encrypted.
 """
 
 from __future__ import annotations
@@ -47,10 +49,10 @@ class DataDir:
             _must_not_be_quarantined(path)
             for directory in (path, path / "log", path / "engine"):
                 if not directory.is_dir():
-                    directory.mkdir(parents=True, exist_ok=True)
+                    directory.mkdir(0o700, parents=True, exist_ok=True)
                     # A power loss must not leave a founder without its data.
                     sync_directory(str(directory.parent))
-            fd = os.open(path / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            fd = os.open(path / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as e:
             raise StoreError(f"cannot use the data directory {path}: {e.strerror}") from None
         try:
@@ -65,6 +67,7 @@ class DataDir:
         try:
             os.ftruncate(fd, 0)
             os.pwrite(fd, b"%d\n" % os.getpid(), 0)
+            _make_private(path)
         except OSError as e:
             os.close(fd)
             raise StoreError(f"cannot write to the data directory {path}: {e.strerror}") from None
@@ -107,7 +110,22 @@ class DataDir:
 
     def close(self) -> None:
         """Let the next process in."""
+        with suppress(
+            OSError
+        ):  # an embedded node's files have the umask of its program, in private directories
+            _make_private(self.path)
         os.close(self._lock_fd)
+
+
+def _make_private(path: Path) -> None:
+    """Take all permissions from group and others. The directory itself may be a volume that another user owns: its
+    subdirectories protect the data then."""
+    ours = [path / name for name in sorted(_OURS - {"lost+found"})]
+    for one in (path, *ours, *(path / "log").iterdir(), *(path / "engine").iterdir()):
+        with suppress(FileNotFoundError):
+            found = one.stat()
+            if found.st_mode & 0o077 and (found.st_uid == os.geteuid() or (one.is_dir() and one != path)):
+                one.chmod(found.st_mode & 0o7700)
 
 
 def _must_not_be_quarantined(path: Path) -> None:
@@ -133,11 +151,12 @@ def must_not_be_foreign(path: Path) -> None:
         )
 
 
-def write_atomically(path: Path, data: bytes) -> None:
+def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
     """Write a file so that a reader sees all of it or its old content; `StoreError` when that fails."""
     new = path.with_name(f"{path.name}.new")
     try:
         with open(new, "wb") as f:
+            os.fchmod(f.fileno(), mode)
             f.write(data)
             f.flush()
             os.fsync(f.fileno())

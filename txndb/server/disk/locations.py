@@ -52,6 +52,7 @@ class _Directory:
         partial = path.with_suffix(".partial")
         try:
             with partial.open("xb") as file:
+                os.fchmod(file.fileno(), 0o600)
                 file.write(data)
                 file.flush()
                 os.fsync(file.fileno())
@@ -83,7 +84,8 @@ class _Bucket:
             raise sql_error("22023", f"invalid location in S3: {str(error).splitlines()[0]}") from None
 
     def names(self) -> list[str]:
-        return [one["path"] for one in self._store.list_with_delimiter()["objects"]]
+        top = self._store.list_with_delimiter()
+        return [*(one["path"] for one in top["objects"]), *top["common_prefixes"]]
 
     def read(self, name: str) -> bytes:
         return bytes(self._store.get(name).bytes())

@@ -104,6 +104,8 @@ class RpcServer:
         self.receiver: CallReceiver | None = None
         self.cluster_id = b""
         self.node = NodeId(0)
+        self.early_answers: dict[str, bytes] = {}
+        """What is answered, by method, before there is a receiver."""
         self._grpc = load_grpc()
         from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
@@ -149,6 +151,8 @@ class RpcServer:
     async def _on_call(self, request: bytes, context: Any) -> bytes:
         try:
             call = decode_call(request)
+            if self.receiver is None and call.method in self.early_answers:
+                return encode_answer(self.early_answers[call.method])
             if self.receiver is None:
                 raise UnavailableError("this node is starting and not a member yet")
             return encode_answer(await self.receiver.on_call(call.method, call.payload))

@@ -202,6 +202,11 @@ class ServerTransport:
             raise
         return int(self._listener.sockets[0].getsockname()[1])
 
+    def answer_until_started(self, method: str, answer: bytes) -> None:
+        """Give calls of a method this answer for as long as the node is no member."""
+        assert self._rpc_server is not None
+        self._rpc_server.early_answers[method] = answer
+
     def start(self, node: NodeId, incarnation: int, cluster_id: bytes, receiver: Receiver) -> None:
         """Begin to accept and make peer connections as this member."""
         self._local = self.registry.local = Local(

@@ -144,6 +144,9 @@ class CrashEngine:
     def needs_flush(self) -> bool:
         return self._unflushed_bytes >= self._flush_bytes
 
+    def is_behind(self) -> bool:
+        return False
+
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
         return self._engine.approximate_bytes(start, end)
 

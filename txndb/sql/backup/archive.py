@@ -2,6 +2,7 @@
 
     NAME.manifest       written last: without it there is no backup
     NAME/000000.data    pages of versions (`txndb.storage.history`), each with the index that it is of
+    NAME/done           empty, written after the manifest: it tells a lost manifest from a backup that failed
 
 A name begins with the backup's time. A manifest is JSON behind a line with its SHA-256, and has that of each file. A
 file is a msgpack list of pages, compressed by zlib. No file is ever changed.
@@ -10,8 +11,10 @@ file is a msgpack list of pages, compressed by zlib. No file is ever changed.
 from __future__ import annotations
 
 import hashlib
+import re
 import zlib
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
@@ -26,6 +29,8 @@ FORMAT: Final = 1
 FILE_BYTES: Final = 8 * 1024 * 1024
 """Before compression."""
 _MANIFEST: Final = ".manifest"
+_DONE: Final = "/done"
+_NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
 
 Index = tuple[int, int]
 """The ids of a table and of one of its indexes."""
@@ -43,7 +48,7 @@ class Location(Protocol):
     """The same however it was spelled."""
 
     async def names(self) -> list[str]:
-        """The files at its top."""
+        """The files and directories at its top."""
 
     async def read(self, name: str) -> bytes:
         """A file."""
@@ -97,13 +102,14 @@ def _checksum(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-def _damaged(name: str) -> SqlError:
-    return sql_error("58030", f'backup file "{name}" is damaged: its checksum does not match')
+class _DamagedError(SqlError):
+    def __init__(self, name: str) -> None:
+        super().__init__("58030", f'backup file "{name}" is damaged: its checksum does not match')
 
 
 def _unpack(name: str, data: bytes, checksum: str) -> list[tuple[Index, bytes]]:
     if _checksum(data) != checksum:
-        raise _damaged(name)
+        raise _DamagedError(name)
     return _decode_file(zlib.decompress(data))
 
 
@@ -113,15 +119,50 @@ class Archive:
     def __init__(self, location: Location, progress: CopyProgress) -> None:
         self.location = location
         self.progress = progress
+        self.faults: dict[str, SqlError] = {}
+        """The backups that were passed over, by name, each with the reason."""
 
     async def names(self) -> list[str]:
-        """The oldest first."""
-        return sorted(n.removesuffix(_MANIFEST) for n in await self.location.names() if n.endswith(_MANIFEST))
+        """The backups that were completed, the oldest first. Some may have lost their manifest since."""
+        top = await self.location.names()
+        found = {name.removesuffix(_MANIFEST) for name in top if name.endswith(_MANIFEST)}
+        for name in top:
+            if name not in found and _NAME.fullmatch(name):
+                try:
+                    await self.location.read(name + _DONE)
+                    found.add(name)
+                except SqlError as error:
+                    if error.code != "58P01":
+                        raise
+        return sorted(found)
+
+    async def intact(self, names: Sequence[str]) -> AsyncIterator[Manifest]:
+        """The manifests that can be read. The errors of the others are kept in `faults`."""
+        for name in names:
+            try:
+                yield await self.manifest(name)
+            except SqlError as error:
+                self._note(name, error)
+
+    async def is_restorable(self, last: Manifest) -> bool:
+        """Whether all manifests that this backup builds on can be read."""
+        try:
+            await self.chain(last)
+        except SqlError as error:
+            self._note(last.name, error)
+            return False
+        return True
+
+    def _note(self, name: str, error: SqlError) -> None:
+        """Only a file that is missing or damaged is passed over. One that cannot be reached now may be intact."""
+        if not isinstance(error, _DamagedError) and error.code != "58P01":
+            raise error
+        self.faults[name] = error
 
     async def manifest(self, name: str) -> Manifest:
         checksum, _, text = (await self.location.read(name + _MANIFEST)).partition(b"\n")
         if checksum != _checksum(text).encode():
-            raise _damaged(name + _MANIFEST)
+            raise _DamagedError(name + _MANIFEST)
         if msgspec.json.decode(text)["format"] > FORMAT:
             raise sql_error("0A000", f'backup "{name}" was written by a later release of txndb')
         return msgspec.json.decode(text, type=Manifest)
@@ -145,7 +186,9 @@ class Archive:
                 self.progress.bytes_done += file.size
 
     async def verify(self, backups: list[Manifest]) -> None:
-        """Read all files; raises for the first that is missing or damaged."""
+        """Read all files; raises for the first that is missing or damaged, a manifest that was passed over too."""
+        for error in self.faults.values():
+            raise error
         self.progress.bytes_total = sum(file.size for backup in backups for file in backup.files)
         for backup in backups:
             if backup.base:
@@ -187,3 +230,5 @@ class BackupWriter:
         await self._archive.location.write(
             self._backup.name + _MANIFEST, _checksum(text).encode() + b"\n" + text
         )
+        with suppress(SqlError):  # the backup is complete without it
+            await self._archive.location.write(self._backup.name + _DONE, b"")

@@ -85,8 +85,7 @@ class Statement:
         """`$1` to this one are not given (the simple protocol has no parameters; lifted literals come after)."""
         self.all_typed = False
         """Whether a parameter whose type nothing determines is an error (42P18)."""
-        self.outer_count = 0
-        self._columns = 0
+        self.outer_count = self._columns = 0
         self.ctes: list[dict[str, Common]] = []
         self.unnamed: dict[ast.CommonTable, tuple[Common, list[dict[str, Common]]]] = {}
         """Common tables that nothing named so far, with what each may see."""
@@ -102,10 +101,8 @@ class Statement:
         """Whether an expression waits in its midst: for a user's function, or a subquery (`sql.bridge`)."""
         self.may_fail: set[int] = set()
         """Columns of subqueries whose errors are raised only where they are read (`subqueries.where_reached`)."""
-        self.has_effects = False
-        """Whether it calls a built-in function that has side effects or may wait, such as nextval()."""
-        self.may_write = False
-        """Whether it calls a volatile function of a user's."""
+        self.has_effects = self.may_write = False
+        """Whether it calls a volatile built-in function such as nextval(), and whether a user's volatile one."""
         self.stars: dict[int, str] | None = None
         """While a view is defined: by its position, what each star, date and time stands for."""
         self.is_top = True

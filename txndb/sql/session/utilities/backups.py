@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import groupby
 from typing import Any, Final
 
 from txndb.errors import DiskFullError, SnapshotTooOldError, TxndbError, sql_error
@@ -31,13 +32,15 @@ from txndb.sql.session.session import Session
 from txndb.sql.session.utilities.building import ddl_context
 from txndb.sql.types.core import INT8, NAME_BYTES_MAX, TIMESTAMPTZ
 
-COLUMNS: Final = (
+_COLUMNS: Final = (
     *text_columns("name", "kind", "target"),
     *(ColumnInfo(name, TIMESTAMPTZ.oid, type_len=8) for name in ("start_time", "end_time")),
     ColumnInfo("bytes", INT8.oid, type_len=8),
 )
 _OPTIONS: Final = {
     "no_hold": ("BACKUP", False),
+    "allow_other_cluster": ("BACKUP", False),
+    "details": ("SHOW", False),
     "check_files": ("SHOW", False),
     "new_db_name": ("RESTORE DATABASE", True),
     "into_db": ("RESTORE TABLE", True),
@@ -65,18 +68,31 @@ async def run(session: Session, node: BackupStatement, _s: Source, params: Any, 
         elif node.verb == "RESTORE":
             found = await _restore(session, node, archive, params)
         else:
-            found = [await archive.manifest(name) for name in await _some_names(archive)]
-            if node.options:
+            found = [backup async for backup in archive.intact(await _some_names(archive))]
+            if "check_files" in dict(node.options) or not found:
                 await archive.verify(found)
     finally:
         session.context.info.copying = None
-    return Result(node.verb, COLUMNS, list(map(_row, found)))
+    for name, error in archive.faults.items():
+        session.notice("WARNING", error.code, f'backup "{name}" cannot be used: {error.message}')
+    if node.verb != "BACKUP" and "details" not in dict(node.options):
+        for cluster, some in groupby(found, key=lambda backup: backup.cluster):
+            session.notice(
+                "NOTICE", "00000", f'the backups from "{next(some).name}" on are of cluster {cluster}'
+            )
+    shown = columns(node)
+    return Result(node.verb, shown, [_row(backup)[: len(shown)] for backup in found])
+
+
+def columns(node: BackupStatement) -> tuple[ColumnInfo, ...]:
+    """The columns of the statement's result."""
+    return (*_COLUMNS, *text_columns("cluster_id")) if "details" in dict(node.options) else _COLUMNS
 
 
 def _row(backup: Manifest) -> tuple[Any, ...]:
     times = (physical_us(Timestamp(at)) - EPOCH_2000_US for at in (backup.since, backup.at))
-    kind = "incremental" if backup.base else "full"
-    return backup.name, kind, backup.target.text, *times, sum(file.size for file in backup.files)
+    kind, size = "incremental" if backup.base else "full", sum(file.size for file in backup.files)
+    return backup.name, kind, backup.target.text, *times, size, backup.cluster
 
 
 async def _some_names(archive: Archive) -> list[str]:
@@ -122,10 +138,28 @@ def _target(session: Session, node: BackupStatement, catalog: Catalog, base: Man
     return Target(text, tuple(sorted(databases)), tuple(sorted(tables)))
 
 
+async def _latest(archive: Archive, node: BackupStatement, cluster: str) -> Manifest | None:
+    """The latest backup that is intact, after checking that this cluster may write the next one."""
+    names = await (_some_names(archive) if node.latest else archive.names())
+    async for last in archive.intact(names[::-1]):
+        if last.cluster != cluster and (node.latest or "allow_other_cluster" not in dict(node.options)):
+            raise sql_error(
+                "55000",
+                f"the latest backup in {archive.location.address} is of cluster {last.cluster}, "
+                f"and this is cluster {cluster}",
+                hint="A new backup would be restored in its place. Choose another location, or take a full backup "
+                "WITH allow_other_cluster (txndb backup create --allow-other-cluster).",
+            )
+        if not node.latest or await archive.is_restorable(last):
+            return last
+    if node.latest:
+        raise sql_error("58030", f"no backup in {archive.location.address} is intact", hint=_TAKE_FULL)
+    return None
+
+
 async def _back_up(session: Session, node: BackupStatement, archive: Archive) -> Manifest:
     services, kv = session.services, session.services.kv
-    names = await (_some_names(archive) if node.latest else archive.names())
-    last = await archive.manifest(names[-1]) if names else None
+    last = await _latest(archive, node, services.admin.cluster_name)
     base = last if node.latest else None
     with reading(services, None) as block:
         known = (await block.current_catalog()).descriptors.values()
@@ -147,8 +181,6 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
     if last is not None and last.target.text != backup.target.text:
         message = f"{archive.location.address} has backups of {last.target.text}, not of {backup.target.text}"
         raise sql_error("55000", message, hint="Give each target a location of its own.")
-    if base is not None and base.cluster != backup.cluster:
-        raise sql_error("55000", "the latest backup there is of another cluster", hint=_TAKE_FULL)
     holds = Holds(kv, archive.location.address)
     tables = [one for one in catalog.descriptors.values() if isinstance(one, TableDesc)]
     await _unless_full(
@@ -191,10 +223,18 @@ async def _release(holds: Holds, first: int, last: int, expired: int = 0) -> Non
 async def _covering(archive: Archive, at: int | None) -> Manifest:
     names = await _some_names(archive)
     if at is None:
-        return await archive.manifest(names[-1])
-    for name in names:
-        if name >= _stamp(at) and (found := await archive.manifest(name)).since <= at:
+        async for found in archive.intact(names[-1:]):
             return found
+        error = archive.faults[names[-1]]  # an earlier backup is not restored unasked: it lacks commits
+        error.hint = (
+            "SHOW BACKUPS lists the earlier backups. Restore one AS OF SYSTEM TIME (--at) its end_time."
+        )
+        raise error
+    async for found in archive.intact([name for name in names if name >= _stamp(at)]):
+        if found.since <= at:
+            return found
+    for error in archive.faults.values():
+        raise error
     hint = "SHOW BACKUPS lists the times that are covered. A full backup covers its own time only."
     raise sql_error("22023", "no backup covers that time", hint=hint)
 

@@ -100,7 +100,7 @@ class UtilityStatements:
             case ast.Explain():
                 return explain_columns(node)
             case BackupStatement():
-                return backups.COLUMNS
+                return backups.columns(node)
             case ast.ShowRanges():
                 return ranges_columns(node)
             case ShowClusterSetting():

@@ -1,0 +1,52 @@
+"""Decides whether an empty node that was started with `--init` founds a cluster or joins one.
+
+A service manager starts a node with the same options every time, also after its disk was lost. Such a node must not
+found a second cluster. So it founds one only when every other node of `--join` has said that it is empty too. While one
+is silent it waits, because that node may have the cluster's data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from txndb.cluster.body import Transport
+from txndb.cluster.members.joining import CHECK_TIMEOUT_US, JOIN_PAUSE_S
+from txndb.errors import TxndbError
+from txndb.server.config import ConfigError
+
+METHOD: Final = "founding"
+EMPTY: Final = b"empty"
+FOUNDER: Final = b"founder"
+"""What a node without an identity answers, depending on whether it has `--init` itself."""
+
+
+async def must_found(transport: Transport, others: Sequence[str], event: Callable[[str], None]) -> bool:
+    """Return True when all others are empty, and False as soon as one is a member of a cluster."""
+    told: list[str] = []
+    while True:
+        answers = await asyncio.gather(*(_ask(transport, address) for address in others))
+        if any(answer not in (None, EMPTY, FOUNDER) for answer in answers):
+            return False
+        silent = [address for address, answer in zip(others, answers, strict=True) if answer is None]
+        if not silent and FOUNDER in answers:
+            raise ConfigError(
+                f"{others[answers.index(FOUNDER)]} has --init too", hint="Give it to one node only."
+            )
+        if not silent:
+            return True
+        if silent != told:
+            told = silent
+            event(f"--init: waiting for {', '.join(silent)} to say whether there is a cluster already")
+        await asyncio.sleep(JOIN_PAUSE_S)
+
+
+async def _ask(transport: Transport, address: str) -> bytes | None:
+    """The id of a member's cluster, what an empty node says, or None."""
+    for method in ("cluster-id", METHOD):
+        try:
+            return await transport.call(address, method, b"", CHECK_TIMEOUT_US)
+        except TxndbError:
+            continue
+    return None
