@@ -73,6 +73,8 @@ class Queries(Expressions):
             return Statement(
                 sql(f"SELECT * FROM {table.name} WHERE {{}}", self.index_search(table)), reads_only=True
             )
+        if draw < 0.42:
+            return Statement(self._nested_calls(), reads_only=True)
         kinds = (self.select, self.select, self._one_table, self._one_table, self._grouped, self._grouped)
         query = self.pick(
             (*kinds, self._set_operation, self._cte, self._lateral, self._window, self._unnested)
@@ -146,6 +148,17 @@ class Queries(Expressions):
         value = self.call_on(self.pick(scope.columns), scope, PARTIAL)
         node = sql(f"SELECT {{}} FROM {table}{{}}", sql(value.text, *value.parts), self.where(scope, 0.5))
         return Statement(node, reads_only=True)
+
+    def _nested_calls(self) -> Node:
+        """Pass columns through several calls, so that each meets the NULLs and the odd values that others return."""
+        table, scope = self.table()
+        columns = []
+        for _ in range(8):
+            value = self.call_on(self.pick(scope.columns), scope)
+            compares = FAMILIES[value.kind].ordered and self.chance(0.4)
+            value = self.restrict(value, self.pick(COMPARISONS)) if compares else self.call_on(value, scope)
+            columns.append(clause("{}", value))
+        return sql(f"SELECT {{}} FROM {table}", listed(columns))
 
     def _one_table(self) -> Query:
         table, scope = self.table()

@@ -18,7 +18,7 @@ from tests.fuzz.differential.tree import Node, Statement, sql
 from tests.fuzz.differential.values import COMMON, FAMILIES, TIME_ZONES, USER_TYPES
 
 ROUNDS: Final = 3
-QUERIES: Final = 8
+QUERIES: Final = 10
 CHANGES: Final = 8
 INSERTS: Final = 9
 EMPTY: Final = "without rows"

@@ -95,7 +95,7 @@ async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues)
         made = PartitionBound(modulus=node.modulus, remainder=node.remainder)
     elif node.strategy == "list":
         made = PartitionBound(
-            tuple(dict.fromkeys([await _datum(c, parent.partition_key[0], v) for v in node.values]))
+            tuple(dict.fromkeys([await _datum(c, parent, parent.partition_key[0], v) for v in node.values]))
         )
     elif node.strategy == "range":
         made = PartitionBound(await _end(c, parent, node.values), await _end(c, parent, node.upper))
@@ -116,7 +116,7 @@ async def _end(c: DdlContext, parent: TableDesc, exprs: Sequence[ast.Expr]) -> t
         if isinstance(expr, ast.ColumnRef) and expr.parts in (("minvalue",), ("maxvalue",)):
             datum = Datum(word=expr.parts[0].upper())
         else:
-            datum = await _datum(c, part, expr)
+            datum = await _datum(c, parent, part, expr)
         if datum.word == "NULL":
             raise sql_error("42P17", "cannot specify NULL in range bound")
         if made and made[-1].word not in ("", datum.word):
@@ -125,10 +125,11 @@ async def _end(c: DdlContext, parent: TableDesc, exprs: Sequence[ast.Expr]) -> t
     return tuple(made)
 
 
-async def _datum(c: DdlContext, part: KeyPart, expr: ast.Expr) -> Datum:
+async def _datum(c: DdlContext, parent: TableDesc, part: KeyPart, expr: ast.Expr) -> Datum:
     for node in nodes_in(expr):
         if isinstance(node, ast.ColumnRef):
             raise FeatureNotSupportedError("a partition's bound cannot name a column", position=node.pos)
-    bound = bind_default(c.statement(), ColumnDesc(0, part.expression, part.type_oid, part.typmod), expr)
+    column = parent.column(part.column) or ColumnDesc(0, part.expression, part.type_oid, part.typmod)
+    bound = bind_default(c.statement(), column, expr)
     (value,) = await c.x.call(row_tuple(Codegen({}, 0), (bound,)), ())
     return datum_of(type_by_oid(part.type_oid), value)
