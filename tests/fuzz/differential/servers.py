@@ -23,12 +23,19 @@ EXCLUDED: Final = "excluded"
 RUNTIME_ERRORS: Final = ("0A", "21", "22", "23", "27", "44")
 """The classes of SQLSTATE that may depend on a row. Which row or constraint fails first is open."""
 DEFINITION_ERRORS: Final = (*RUNTIME_ERRORS, "2B", "42", "55")
+MALFORMED_TIME: Final = {"22007", "22008", "22009", "22023"}
+"""A text that is no date or time is often wrong in its format, in a field and in its zone at once."""
 
 # All that is excluded from the comparison. docs/sql.md states each of these differences. The patterns are matched
 # against the statement's first word, the SQLSTATE and the message of one server's error.
 FAILING_CONSTANT: Final = "PostgreSQL computes a failing constant that perhaps no row needs"
+_DEFERRABLE_ARBITER: Final = {
+    "a deferrable arbiter is rejected at another time": r"INSERT 55000 ON CONFLICT does not"
+}
 BY_POSTGRES: Final = {
-    "PostgreSQL cannot alter what a view, a row type or a pending check uses": r"ALTER (0A000|55006) ",
+    FAILING_CONSTANT: r"\w+ 22\w+ .* CONTEXT: .* = DEFAULT WHERE",  # in the action of a foreign key
+    **_DEFERRABLE_ARBITER,
+    "PostgreSQL cannot alter what something else uses": r"ALTER (0A000|55006|2BP01 cannot drop index) ",
     "PostgreSQL tells a domain from its base type": r"\w+ 42(883|804|846) .*\b(positive|amount|word)\b",
     "PostgreSQL has no hash or BRIN index for the type": r'CREATE 42704 .* access method "(brin|hash)"',
     "PostgreSQL has an internal error": r"\w+ (XX000|42883 (?=.*anyarray).*pg_catalog)",
@@ -37,7 +44,7 @@ BY_POSTGRES: Final = {
 BY_TXNDB: Final = {
     "txndb has a deferred check pending after an assignment that changed nothing": r"\w+ 55006 .* pending trigger",
     "txndb refuses it": r"\w+ 0A000 ",
-    "txndb rejects a deferrable arbiter before a row needs it": r"INSERT 55000 ON CONFLICT does not support",
+    **_DEFERRABLE_ARBITER,
 }
 EXTENSIONS: Final = ("citext", "pg_trgm")
 _TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
@@ -89,7 +96,8 @@ def _kind(statement: Statement, expected: Reply, actual: Reply) -> str:
         open_classes = (
             DEFINITION_ERRORS if statement.defines else () if statement.one_error else RUNTIME_ERRORS
         )
-        if expected.error == actual.error or {expected.error[:2], actual.error[:2]} <= set(open_classes):
+        codes = {expected.error, actual.error}
+        if len(codes) == 1 or codes <= MALFORMED_TIME or {code[:2] for code in codes} <= set(open_classes):
             return FAILED
         return f"{actual.error or 'success'} instead of {expected.error or 'success'}"
     # A type that is not built in has another OID on each server.
@@ -120,7 +128,8 @@ class Session:
             return Reply("08006", str(error))
         for answer in outcome.answers:
             if answer.kind == "FATAL_ERROR":
-                return Reply(answer.error[0] or "08006", outcome.message)
+                context = re.findall("CONTEXT: .*", self.client.connection.get_error_message())
+                return Reply(answer.error[0] or "08006", " ".join([outcome.message, *context]))
         last = outcome.answers[-1]
         return Reply("", "", last.tag, tuple(column.type_oid for column in last.columns), last.rows)
 
@@ -175,22 +184,25 @@ class Servers:
         """Run a statement on both servers. If it is excluded from the comparison, it changes nothing on either."""
         text, params = statement.written()
         if text.startswith(_TRANSACTION_CONTROL):
-            return compare(statement, self.postgres.send(text), self.txndb.send(text))
-        if statement.lazy and (planned := self.postgres.attempt(f"EXPLAIN {text}", params)).error[:2] in (
-            "22",
-            "23",
-        ):
+            expected = self.postgres.send(text)
+            if reason := exclusion(BY_POSTGRES, text, expected):
+                return Verdict(EXCLUDED, expected, self.txndb.send("ROLLBACK"), reason)
+            return compare(statement, expected, self.txndb.send(text))
+        planned = self.postgres.attempt(f"EXPLAIN {text}", params) if statement.lazy else Reply()
+        if planned.error.startswith(("22", "23")):
             return Verdict(EXCLUDED, planned, Reply(), FAILING_CONSTANT)
+        # PostgreSQL goes first, and commits only when it is known that txndb has not refused the statement.
         keep, undo = self.postgres.begin()
         expected, actual = self.postgres.send(text, params), Reply()
+        if keep == "COMMIT" and not expected.error and not statement.reads_only:
+            deferred = self.postgres.send("SET CONSTRAINTS ALL IMMEDIATE")
+            expected = deferred if deferred.error else expected
         reason = exclusion(BY_POSTGRES, text, expected)
         if not reason:
             actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
-        ended = self.postgres.send(undo if reason or expected.error else keep)
-        if reason:
-            return Verdict(EXCLUDED, expected, actual, reason)
-        return compare(statement, ended if ended.error else expected, actual)
+        self.postgres.query(undo if reason or expected.error else keep)
+        return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
 
 
 @contextmanager

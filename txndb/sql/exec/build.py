@@ -256,7 +256,10 @@ class Builder:
         if node.op == "UNION" and node.all:
             return ops.UnionAll(left, right)
         columns = {slot: column for column, slot in node.left.layout.items()}
-        key = self.group_keys(node.left, [Col(node.types[slot], columns[slot]) for slot in range(node.width)])
+        either = msgspec.structs.replace(
+            node.left, nonnull=frozenset()
+        )  # the key is also that of the right input's rows
+        key = self.group_keys(either, [Col(node.types[slot], columns[slot]) for slot in range(node.width)])
         if node.op == "UNION":
             return Distinct(ops.UnionAll(left, right), key)
         return ops.SetOperation(node.op, node.all, left, right, key)

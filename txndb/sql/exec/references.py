@@ -427,10 +427,12 @@ class Reference:
 
 
 def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
-    """Whether equal values of the types have one form: all integers do, and all texts."""
+    """Whether equal values of the types have one form: all integers do, all texts, and INET and CIDR."""
     same_kind = child.kind == parent.kind and child.category == parent.category
     plain = child.oid not in DEFINITIONS and parent.oid not in DEFINITIONS  # unlike MONEY and CITEXT
-    return child.oid == parent.oid or (same_kind and plain and child.category in "NS")
+    return child.oid == parent.oid or (
+        same_kind and (child.category == "I" or (plain and child.category in "NS"))
+    )
 
 
 def _equality(codec: TableCodec, position: int) -> int:

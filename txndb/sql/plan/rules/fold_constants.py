@@ -12,7 +12,7 @@ import msgspec
 
 from txndb.errors import TxndbError
 from txndb.sql.bridge import yield_point
-from txndb.sql.plan.expr import And, Bound, Call, Col, Const, InList, Not, Or, Param
+from txndb.sql.plan.expr import And, Bound, Call, Col, Const, InList, Not, Or, Param, walk
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, transform_up
 from txndb.sql.types.core import BOOL
 
@@ -31,6 +31,8 @@ def fold(expr: Bound) -> Bound:
     match expr:
         case Call(volatility="i", needs=None) if all(isinstance(a, Const) for a in expr.args):
             return _evaluate(expr)
+        case Call(strict=True) if _is_null(expr):
+            return Const(expr.type, None)
         case And():
             return _connect(expr, True)
         case Or():
@@ -38,6 +40,15 @@ def fold(expr: Bound) -> Bound:
         case Not(arg=Const(value=value)):
             return Const(BOOL, None if value is None else not value)
     return expr
+
+
+def _is_null(call: Call) -> bool:
+    """Whether a strict call has the argument NULL, and none with an effect or a constant that may fail."""
+    return any(isinstance(arg, Const) and arg.value is None for arg in call.args) and not any(
+        isinstance(node, Call) and (node.volatility == "v" or all(isinstance(a, Const) for a in node.args))
+        for arg in call.args
+        for node in walk(arg)
+    )
 
 
 def _evaluate(call: Call) -> Bound:
