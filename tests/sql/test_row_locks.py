@@ -136,6 +136,10 @@ def test_each_table_of_a_join_has_the_strength_of_its_own_clause(pair) -> None:
             "INSERT INTO plain VALUES (0, 0, 0)",
         ),
         (
+            "WITH p AS (SELECT k FROM parent WHERE v = 0) SELECT 1 FROM plain JOIN p USING (k) FOR UPDATE SKIP LOCKED",
+            "UPDATE parent SET v = 0 WHERE k = 1",
+        ),
+        (
             "DO $$ BEGIN INSERT INTO child (k) VALUES (0); EXCEPTION WHEN foreign_key_violation THEN END $$",
             "INSERT INTO parent VALUES (0, 0, 0)",
         ),
@@ -147,6 +151,17 @@ def test_each_table_of_a_join_has_the_strength_of_its_own_clause(pair) -> None:
 )
 def test_what_a_serializable_transaction_has_learned_cannot_change(pair, read, write) -> None:
     assert meet(pair, read, write, SERIALIZABLE) == "55P03"
+
+
+@pytest.mark.parametrize("wait", ["", "NOWAIT", "SKIP LOCKED"])
+@pytest.mark.parametrize(
+    "cte", ["SELECT k FROM parent", "SELECT min(k) k FROM parent", "SELECT k FROM parent FOR SHARE"]
+)
+def test_a_locking_clause_does_not_reach_into_a_cte(pair, postgres, cte, wait) -> None:
+    first = f"WITH p AS ({cte}) SELECT 1 FROM plain JOIN p USING (k) WHERE k = 1 FOR UPDATE {wait}"
+    for table, strength in product(("plain", "parent"), ("SHARE", "UPDATE")):
+        second = locking(table, strength, "NOWAIT")
+        assert meet(pair, first, second) == meet(postgres, first, second), second
 
 
 def test_skip_locked_leaves_the_rest_of_its_table_free(pair) -> None:

@@ -300,12 +300,13 @@ def _common_rows(binder: QueryBinder, common: Common, position: int) -> tuple[Lo
     number = next((i for i, (known, *_) in enumerate(st.shared) if known is cte), None)
     if number is None:
         saved, st.ctes = st.ctes, st.ctes[: common.level]
-        known = len(common.scope.outer)
+        known, first_id = len(common.scope.outer), st.next_column_id
         try:
             plan, names = bind_common(binder, cte, common.scope)
         finally:
             st.ctes = saved
         if not is_volatile_plan(plan):
+            st.inlined_ctes.append(range(first_id, st.next_column_id))
             return plan, names
         if len(common.scope.outer) > known:
             raise FeatureNotSupportedError(

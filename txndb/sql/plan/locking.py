@@ -6,7 +6,7 @@ Each scan that a clause reaches gets its lock strength and wait policy. For exam
 
 makes the scan of `a` lock its rows shared, makes `b` a `LockTarget` of the `ClaimRows` node above the join, and leaves
 the scan of `c` an ordinary read. As in PostgreSQL, a table that several clauses name gets the strongest lock, and
-NOWAIT goes before SKIP LOCKED.
+NOWAIT goes before SKIP LOCKED. A clause without OF does not reach into a CTE, whose tables are ordinary reads too.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ def bind_locking(
     wanted: Wanted = {}
     for clause in clauses:
         for scan in [scan for item in _from_items(clause, plan, scope) for scan in _scans_in(item)]:
+            if not clause.of and any(scan.columns[0].id in ids for ids in queries.st.inlined_ctes):
+                continue
             lock, policy = wanted.get(scan.columns[0].id, (scan.lock, scan.wait_policy))
             wanted[scan.columns[0].id] = (
                 max(lock, _STRENGTHS[clause.strength]),

@@ -117,6 +117,7 @@ class Statement:
         self.recursions_done = 0
         self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
         """Volatile common tables that were bound; their place is their number."""
+        self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
         self.origins: dict[int, tuple[int, int]] = {}
         """Column id -> (table id, column number from 1), for result descriptions."""
         self.domains: dict[int, int] = {}
@@ -128,6 +129,11 @@ class Statement:
         """A column id nobody uses yet."""
         self._columns += 1
         return Col(type_, self._columns, name, nullable)
+
+    @property
+    def next_column_id(self) -> int:
+        """The id that `new_col` gives out next."""
+        return self._columns + 1
 
     def names(self, object_id: int, name: ast.Node) -> None:
         """Note that the statement names a relation, function or type."""
