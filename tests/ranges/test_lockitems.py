@@ -14,7 +14,16 @@ from tests.ranges.lockscript import make_txn
 from txndb.encoding.keys import encode_int
 from txndb.ids import RangeId
 from txndb.limits import SCAN_PAGE_ROWS_MAX
-from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, Item, ItemSet, items_conflict, items_of_keys
+from txndb.ranges.lockitems import (
+    EXCLUSIVE,
+    RUN_MIN,
+    SHARED,
+    Item,
+    ItemSet,
+    items_conflict,
+    items_of_keys,
+    tie_of,
+)
 from txndb.ranges.locks import LockTable
 
 key = st.binary(max_size=2) | st.sampled_from([bytes([letter]) for letter in b"abcdefgh"])
@@ -107,6 +116,14 @@ def test_a_page_among_many_spans_of_others_is_locked_at_once() -> None:
 def test_consecutive_keys_are_locked_as_one_span(first: int) -> None:
     keys = [b"t" + encode_int(first + n) for n in range(RUN_MIN)]
     assert items_of_keys(keys, EXCLUSIVE) == [(keys[0], keys[-1] + b"\0", EXCLUSIVE)]
+
+
+def test_consecutive_keys_with_their_ties_are_locked_as_one_span() -> None:
+    rows = [b"t" + encode_int(300 + n) for n in range(RUN_MIN)]
+    keys = [key for row in rows for key in (row, tie_of(row))]
+    assert items_of_keys(keys, EXCLUSIVE) == [(keys[0], keys[-1] + b"\0", EXCLUSIVE)]
+    keys[3] = b"u"
+    assert [item[0] for item in items_of_keys(keys, EXCLUSIVE)] == keys
 
 
 def test_keys_with_a_gap_are_locked_one_by_one() -> None:

@@ -49,8 +49,8 @@ def with_their_ties(keys: Iterable[bytes]) -> list[list[bytes]]:
 
 def items_of_keys(keys: Sequence[bytes], mode: int) -> list[Item]:
     """What locks these keys: one span where they follow each other without a gap, as those of a bulk load do. Half a
-    million points take a second to let go of."""
-    if len(keys) >= RUN_MIN and _is_run(keys):
+    million points take a second to let go of. Each key may be followed by its tie, as in a bulk DELETE."""
+    if len(keys) >= RUN_MIN and (_is_run(keys) or _is_run_with_ties(keys)):
         return [(keys[0], keys[-1] + b"\0", mode)]
     return [(key, None, mode) for key in keys]
 
@@ -66,6 +66,11 @@ def _is_run(keys: Sequence[bytes]) -> bool:
     if last - first != len(keys) - 1:
         return False
     return len(set(map(len, keys))) == 1 and are_ascending(keys)
+
+
+def _is_run_with_ties(keys: Sequence[bytes]) -> bool:
+    rows = keys[::2]
+    return _is_run(rows) and list(keys[1::2]) == list(map(tie_of, rows))
 
 
 def items_conflict(a: Item, b: Item) -> bool:
