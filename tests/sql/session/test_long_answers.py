@@ -58,6 +58,20 @@ def test_rows_come_in_pieces_by_either_protocol() -> None:
     run_async(run())
 
 
+def test_rows_with_side_effects_are_sent_in_batches() -> None:
+    async def run() -> None:
+        _, session = await _session()
+        await session.execute("CREATE SEQUENCE s")
+        result = await session.execute("SELECT nextval('s') FROM generate_series(1, 10000)")
+        assert result.rest is not None
+        batches = [result.rows, *[batch async for batch in result.rest]]
+        await result.rest.close()
+        assert [value for batch in batches for (value,) in batch] == list(range(1, 10001))
+        assert len(batches) < 100
+
+    run_async(run())
+
+
 def test_who_did_not_ask_for_pieces_gets_all_at_once() -> None:
     async def run() -> None:
         db, _ = await _session()

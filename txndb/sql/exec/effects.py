@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
-from txndb.sql.exec.context import ExecContext
+from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
 from txndb.sql.exec.operators.base import Operator, Rows, Singly
+from txndb.sql.exec.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.plan.calls import has_side_effects
 from txndb.sql.plan.expr import Bound
 from txndb.sql.plan.physical import Plan
@@ -50,6 +51,20 @@ class Effects:
         observed = self._on_demand or inside > outside
         built = self.below(build, on_demand=observed)
         return Singly(built) if singly or (observed and self.count > inside) else built
+
+
+async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+    """Join small batches into ones of the usual size."""
+    rows: Rows = []
+    size = 0
+    async for batch in batches:
+        rows += batch
+        size += rows_bytes(batch)
+        if len(rows) >= PAUSE_ROWS or size >= BATCH_BYTES:
+            yield rows
+            rows, size = [], 0
+    if rows:
+        yield rows
 
 
 class SharedOnDemand(Operator):

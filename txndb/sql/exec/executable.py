@@ -20,7 +20,7 @@ from txndb.sql.exec.build import Builder
 from txndb.sql.exec.codegen import FUNCTION_NODES, Row
 from txndb.sql.exec.context import ExecContext
 from txndb.sql.exec.dml import Delete, DmlResult, Insert, Update
-from txndb.sql.exec.effects import Effects
+from txndb.sql.exec.effects import Effects, rebatched
 from txndb.sql.exec.family.batches import FamilyChange, FamilyInsert
 from txndb.sql.exec.family.singly import FamilyChangeSingly, FamilyInsertSingly
 from txndb.sql.exec.frozen import watching
@@ -161,13 +161,16 @@ class Executable:
         result: DmlResult = await operator.run(x)
         return result.count, result.rows if result.rows is not None else []
 
-    def stream(self, x: ExecContext) -> AsyncIterator[list[Row]]:
-        """A query's rows in batches."""
+    def stream(self, x: ExecContext, *, to_the_end: bool = False) -> AsyncIterator[list[Row]]:
+        """A query's rows in batches. With `to_the_end` the caller takes all of them, so rows that are made one at a
+        time for their side effects are put into batches again."""
         if not isinstance(self.operator, Operator):
             raise InternalError("only a query can be streamed")
         if self.changes or self.plan.may_write:
             return self._whole(x)
         batches = self.operator.batches(x)
+        if to_the_end and self.plan.has_effects:
+            batches = rebatched(batches)
         return self._entering(x, batches) if self.calls or self.may_wait else batches
 
     async def _entering(self, x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:

@@ -108,7 +108,7 @@ class QueryRunner:
         x = self._context.exec_context(block, catalog, ())
         x.params = found.parameters(self._values(found, source, params))
         if in_pieces and found.may_be_long:
-            answer = LongAnswer(block, found.stream(x), self._guard, self._transactions)
+            answer = LongAnswer(block, found.stream(x, to_the_end=True), self._guard, self._transactions)
             rest = answer if await answer.gather() else None
             rows = answer.first
             count = len(rows)

@@ -346,7 +346,7 @@ class CopyTo:
         try:
             if self.layout.header:
                 yield [header_line(self.layout, [c.name for c in output])]
-            stream = self.found.stream(x)
+            stream = self.found.stream(x, to_the_end=True)
             while (batch := await session.guard.run(anext(stream, None), self.since_s)) is not None:
                 block.check_lease()
                 count += len(batch)
