@@ -19,6 +19,10 @@ SCHEMA = (
     "CREATE TABLE part PARTITION OF parts DEFAULT",
     "CREATE TABLE child (k int REFERENCES parent, u int REFERENCES parent (u), p int REFERENCES parts)",
     "CREATE TABLE notes (k int PRIMARY KEY)",
+    "CREATE TABLE top (k int PRIMARY KEY); INSERT INTO top VALUES (1)",
+    "CREATE TABLE unindexed (k int PRIMARY KEY, t int REFERENCES top ON DELETE SET NULL)",
+    "CREATE TABLE prefixed (k int, t int REFERENCES top ON DELETE CASCADE, PRIMARY KEY (t, k))",
+    "INSERT INTO unindexed VALUES (1, 1); INSERT INTO prefixed VALUES (1, 1)",
     *(f"INSERT INTO {t} SELECT n, n, n FROM generate_series(1, 200) n" for t in ("plain", "parent", "parts")),
 )
 
@@ -162,6 +166,23 @@ def test_a_locking_clause_does_not_reach_into_a_cte(pair, postgres, cte, wait) -
     for table, strength in product(("plain", "parent"), ("SHARE", "UPDATE")):
         second = locking(table, strength, "NOWAIT")
         assert meet(pair, first, second) == meet(postgres, first, second), second
+
+
+@pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
+@pytest.mark.parametrize("table", ["plain", "parts"])
+def test_nowait_with_a_limit_leaves_the_later_rows_alone(pair, begin, table) -> None:
+    first = f"SELECT k FROM {table} ORDER BY k LIMIT 1 FOR UPDATE NOWAIT"
+    later = f"SELECT k FROM {table} WHERE k = 150 FOR UPDATE"
+    assert meet(pair, first, later, begin) == [150]
+    assert meet(pair, later, first, begin) == [1]
+
+
+@pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
+@pytest.mark.parametrize("table", ["unindexed", "prefixed"])
+def test_a_cascade_locks_the_rows_that_it_changes(pair, begin, table) -> None:
+    cascade, share = "DELETE FROM top", locking(table, "SHARE", "SKIP LOCKED")
+    assert meet(pair, cascade, share, begin) == []
+    assert meet(pair, share, cascade, begin) == "55P03"
 
 
 def test_skip_locked_leaves_the_rest_of_its_table_free(pair) -> None:

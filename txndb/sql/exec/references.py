@@ -272,7 +272,7 @@ class Reference:
                 if found and one:
                     break
             if found:
-                yield found
+                yield await self._locked(found, x, lock)
             return
         encode, columns = index.encoder(self._depth), index.columns[: self._depth]
         prefixes = [
@@ -292,7 +292,14 @@ class Reference:
                 rows = await self._rows(index, [value for _, value in batch], x, lock)
                 found += self._that_refer(rows, gone)
             if found:
-                yield found
+                yield await self._locked(found, x, lock)
+
+    async def _locked(self, rows: Rows, x: ExecContext, lock: Lock) -> Rows:
+        """Lock the rows that an action is about to change: the search has only locked its span shared (rule K2)."""
+        if lock is Lock.EXCLUSIVE:
+            async for piece in in_turns(len(rows)):
+                await txn_of(x).lock([self.child.key_of(rows[i]) for i in piece])
+        return rows
 
     async def _in_partitions(self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool) -> Rows:
         """`_children` as wide rows (`family.members`). All are read before any is changed, for it may move."""

@@ -129,7 +129,7 @@ def choose(node: lo.Logical, want: Want = NOTHING) -> Physical:
 def _shared_or_repeated(node: lo.Logical, want: Want) -> Physical:
     match node:
         case lo.ClaimRows():
-            rows = choose(node.input, Want(want.order))
+            rows = choose(node.input, Want(want.order) if _may_skip(node.targets) else want)
             return ClaimedRows(
                 layout=rows.layout,
                 width=rows.width,
@@ -301,6 +301,11 @@ def _limited(below: Physical, node: lo.Limit) -> Physical:
     )
 
 
+def _may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
+    """Whether locked rows are left out, so that a limit says nothing about how many rows have to be read."""
+    return not all(target.nowait for target in targets)
+
+
 def push_limit(node: Physical, bounds: tuple[Bound, ...]) -> Physical:
     """Tell scans and sorts that only the first so many rows are wanted."""
     match node:
@@ -308,6 +313,8 @@ def push_limit(node: Physical, bounds: tuple[Bound, ...]) -> Physical:
             return msgspec.structs.replace(node, limit=bounds, input=push_limit(node.input, bounds))
         case AppendRows():
             return msgspec.structs.replace(node, members=tuple(push_limit(m, bounds) for m in node.members))
+        case ClaimedRows() if not _may_skip(node.targets):
+            return msgspec.structs.replace(node, limit=bounds, input=push_limit(node.input, bounds))
         case IndexScan() | SortRows() | ClaimedRows():
             return msgspec.structs.replace(node, limit=bounds)
         case ProjectRows():

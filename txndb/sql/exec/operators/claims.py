@@ -9,7 +9,7 @@ allowed for SKIP LOCKED alone (rule K8), so there the scans of a table with NOWA
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
 from txndb.errors import InternalError
@@ -79,11 +79,19 @@ class Claims(Operator):
         self.targets = targets
         self.wanted = wanted
 
+    def _to_claim(self, x: ExecContext) -> list[Target]:
+        """The tables whose scans do not lock their rows themselves."""
+        return [
+            target for target in self.targets if not target.nowait or (x.txn is not None and x.txn.patient)
+        ]
+
+    def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        return super().batches(x) if self._to_claim(x) else self.input.batches(x)
+
     async def collect(self, x: ExecContext) -> Rows:
         if x.txn is None:
             raise InternalError("rows are locked outside a read-write transaction")
-        targets = [target for target in self.targets if x.txn.patient or not target.nowait]
-        if not targets:
+        if not (targets := self._to_claim(x)):
             return await self.input.collect(x)
         count = None
         if self.wanted is not None:
