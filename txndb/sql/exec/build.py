@@ -25,7 +25,7 @@ from txndb.sql.exec.codegen import (
 from txndb.sql.exec.committed import Chosen, KeysOf
 from txndb.sql.exec.digests import Groups, can_digest
 from txndb.sql.exec.digests import Rows as AllRows
-from txndb.sql.exec.effects import Effects, SharedOnDemand
+from txndb.sql.exec.effects import Effects, SharedOnDemand, with_effects_above
 from txndb.sql.exec.operators import base as ops
 from txndb.sql.exec.operators.aggregate import DigestedAggregate, aggregate_operator
 from txndb.sql.exec.operators.append import Append
@@ -71,6 +71,8 @@ class Builder:
         if self.effects.possible and type(node) in _MAY_STOP_EARLY:
             build = partial(_BUILDERS[type(node)], self, node)
             return self.effects.below(build, on_demand=_MAY_STOP_EARLY[type(node)])
+        if self.effects.possible:
+            node = with_effects_above(node)
         return _BUILDERS[type(node)](self, node)
 
     def _input(self, node: ph.Physical, exprs: Sequence[Bound]) -> ops.Operator:
@@ -173,6 +175,7 @@ class Builder:
         return VirtualScan(node.table, node.asked, by_oid=node.by_oid)
 
     def _function(self, node: ph.FunctionRows) -> ops.Operator:
+        self.effects.note(node.args)
         args = row_tuple(self.gen(), node.args)
         types = [a.type for a in node.args]
         parts = node.lockstep or ((node.name, len(types), 1),)

@@ -11,12 +11,14 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any
 
+from msgspec.structs import replace
+
 from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
 from txndb.sql.exec.operators.base import Operator, Rows, Singly
 from txndb.sql.exec.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.plan.calls import has_side_effects
 from txndb.sql.plan.expr import Bound
-from txndb.sql.plan.physical import Plan
+from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, Physical, Plan
 
 
 class Effects:
@@ -51,6 +53,17 @@ class Effects:
         observed = self._on_demand or inside > outside
         built = self.below(build, on_demand=observed)
         return Singly(built) if singly or (observed and self.count > inside) else built
+
+
+def with_effects_above(node: Physical) -> Physical:
+    """Move an inner join's conditions with side effects to a filter above it, which can stop between two matches."""
+    if not isinstance(node, HashJoin | LookupJoin | LoopJoin) or node.kind != "INNER":
+        return node
+    moved = tuple(one for one in node.conditions if has_side_effects([one]))
+    if not moved:
+        return node
+    join = replace(node, conditions=tuple(one for one in node.conditions if not has_side_effects([one])))
+    return FilterRows(layout=node.layout, width=node.width, input=join, conditions=moved)
 
 
 async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:

@@ -20,7 +20,7 @@ from txndb.sql.plan.bind_members import bind_members
 from txndb.sql.plan.bind_merge import bind_merge
 from txndb.sql.plan.bind_query import QueryBinder
 from txndb.sql.plan.bind_rights import with_rights
-from txndb.sql.plan.calls import bind_routine
+from txndb.sql.plan.calls import bind_routine, has_side_effects
 from txndb.sql.plan.choose import choose, compact
 from txndb.sql.plan.expr import Bound, Call, Col, Const
 from txndb.sql.plan.families import is_stand_in
@@ -85,6 +85,8 @@ def plan_statement(st: Statement, node: ast.Statement, *, to_run: bool = True) -
         if not isinstance(root, Physical)
         for one in (root.family.members if root.family else (root.table.id,))
     ]
+    if isinstance(plan.root, InsertPlan) and has_side_effects(plan.root.returning or ()):
+        st.calls = st.may_write = True  # RETURNING currval() must run between two rows' defaults
     return msgspec.structs.replace(
         plan,
         calls=st.calls or len(set(targets)) < len(targets),  # two changes may meet in a row

@@ -30,6 +30,7 @@ from txndb.sql.exec.ddl.foreignkeys import drop_referring, referring, without
 from txndb.sql.exec.ddl.indexes import without_unused
 from txndb.sql.exec.ddl.needed import must_own
 from txndb.sql.exec.ddl.schemas import find_object, find_schema, objects_in
+from txndb.sql.exec.ddl.sequences import sequence_state
 from txndb.sql.exec.ddl.types import drop_type
 from txndb.sql.parse import ast
 
@@ -389,6 +390,7 @@ async def _restart_identity(c: DdlContext, table: TableDesc) -> TableDesc:
             c.authority.must_own(sequence)
             fresh = await allocate_ids(c.kv, 1)
             c.txn.delete(sequence_key(sequence.id))
+            sequence_state(c).follow_restart(sequence.id, fresh)
             c.apply([msgspec.structs.replace(sequence, id=fresh)], [sequence.id])
             column = msgspec.structs.replace(column, sequence_id=fresh)
         columns.append(column)

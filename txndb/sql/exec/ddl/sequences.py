@@ -62,7 +62,7 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
         return
     if _counting(found) != _counting(changed):
         # The counter becomes exact, and independent of the old options. That changes nothing if this is rolled back.
-        counter = await _sequences(c).cache.set(found)
+        counter = await sequence_state(c).cache.set(found)
         if c.kv.version_in_use < LEASES_VERSION and _counting(found)[:2] != _counting(changed)[:2]:
             if counter.is_called:
                 message = "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART"
@@ -77,7 +77,8 @@ def _counting(sequence: SequenceDesc) -> tuple[int, ...]:
     return sequence.start, sequence.increment, sequence.lowest, sequence.max_value, sequence.cycle
 
 
-def _sequences(c: DdlContext) -> SequenceState:
+def sequence_state(c: DdlContext) -> SequenceState:
+    """The sequences of the session that runs the DDL."""
     return cast(SequenceState, cast(CatalogContext, c.env.session).sequences)
 
 
@@ -111,8 +112,8 @@ async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, va
     _check_position(changed, value)
     fresh = await allocate_ids(c.kv, 1)
     changed = msgspec.structs.replace(changed, id=fresh)
-    await _sequences(c).cache.set(changed, (value, False))
-    _sequences(c).follow_restart(found.id, fresh)
+    await sequence_state(c).cache.set(changed, (value, False))
+    sequence_state(c).follow_restart(found.id, fresh)
     c.txn.delete(sequence_key(found.id))
     owners = [
         msgspec.structs.replace(
