@@ -49,7 +49,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.bind_dml import assign, default_of, parse_expression
 from txndb.sql.plan.coerce import coerce, type_display
 from txndb.sql.plan.deparse import deparse
-from txndb.sql.plan.expr import Bound, is_volatile
+from txndb.sql.plan.expr import Bound, Const, is_volatile
 from txndb.sql.types.core import USER_TYPES
 
 
@@ -299,7 +299,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     await test_exclusions(c, changed, changed.indexes)
     for child, key in _foreign_keys_with(c, changed, old.position):
         check_types(c, child, key)
-        if rewrites:
+        if rewrites and key.valid:
             await test_rows(c, child, key)
     return again(c, changed)
 
@@ -331,8 +331,11 @@ def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc
     if old.default is None or old.sequence_id:
         return new
     st = c.statement()
+    default = default_of(st, old)
+    if default == Const(default.type, None) and not old.domain_id:
+        return msgspec.structs.replace(new, default=None)  # DEFAULT NULL is no default
     try:
-        coerce(st, default_of(st, old), column_type(new), "a", position=0)
+        coerce(st, default, column_type(new), "a", position=0)
     except TxndbError as error:
         if error.code != "42804":
             raise
@@ -367,7 +370,7 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Boun
         if new.not_null and any(row[new.position] is None for row in made):
             raise contains_nulls(changed, new)
         for check, violating in tests:
-            if await c.x.call(violating, made):
+            if check.valid and await c.x.call(violating, made):
                 raise violated(changed, check)
         return made
 
