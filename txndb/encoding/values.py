@@ -22,6 +22,10 @@ class BoundedArray(list[Any]):
     __slots__ = ("lower",)
     lower: tuple[int, ...]
 
+    def __repr__(self) -> str:
+        """Constants and the memo of a subquery tell values apart by this."""
+        return f"with_bounds({list(self)!r}, {self.lower})"
+
 
 def with_bounds(items: list[Any], lower: Sequence[int]) -> list[Any]:
     """An array with these lower bounds; a plain list if they are 1, as nearly always."""

@@ -78,6 +78,7 @@ from txndb.sql.types.core import (
     element_of,
     row_type,
 )
+from txndb.sql.types.functions.arrays import accumulated
 from txndb.sql.types.functions.orderedsets import ORDERED_SETS
 from txndb.sql.types.ordering import group_key
 
@@ -453,7 +454,10 @@ class ExprBinder:
         return self.subquery(node.query, "exists")[1]
 
     def _array_subquery(self, node: ast.ArraySubquery) -> Bound:
-        return self.subquery(node.query, "array", node.pos)[1]
+        plan, values = self.subquery(node.query, "array", node.pos)
+        if not plan.columns[0].type.element:
+            return values
+        return Call(plan.columns[0].type.base, "array of arrays", (values,), accumulated)
 
     def _in_subquery(self, node: ast.InSubquery) -> Bound:
         result = self._member("=", node.arg, node.query, node.pos)

@@ -37,7 +37,6 @@ from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.definition import Context as Context
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals
-from txndb.sql.types.numeric.money import MONEY
 from txndb.sql.types.textio import text_formatter, text_parser, to_single
 from txndb.sql.types.typmods import typmod_applier
 
@@ -325,8 +324,7 @@ def _output_cast(source: SqlType) -> Cast:
         volatility = "i" if source.oid in (17, 700, 701) else "s"  # as in PostgreSQL, despite their settings
         return Cast(lambda ctx, value: text_formatter(source, ctx)(value), None, _SESSION, volatility)
     formatter = text_formatter(source)
-    stable = source.element or source.oid == MONEY  # PostgreSQL would not take them in an index
-    return Cast(formatter, "str({0})" if formatter is str else None, None, "s" if stable else "i")
+    return Cast(formatter, "str({0})" if formatter is str else None)
 
 
 def _array_cast(source: SqlType, target: SqlType, context: Context) -> Cast | None:

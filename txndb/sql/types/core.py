@@ -53,7 +53,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     @property
     def has_forms(self) -> bool:
         """Equal values of it may differ: 1.0 = 1.000 and 0 = -0. What is remembered by value must tell them apart."""
-        return self.kind in ("decimal", "float")
+        return self.kind in ("decimal", "float", "record")
 
     @property
     def row_kind(self) -> str:

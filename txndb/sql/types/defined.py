@@ -198,6 +198,7 @@ _CIDR: Final = TypeDefinition(
     format=_identity,
     encode=network.encoder(cidr=True),
     decode=network.decoder(cidr=True),
+    extremes=False,
     order=network.order_key,
     key=("str", network.order_key),
     casts=(CastRow(network.CIDR, network.INET, "implicit", network.abbreviate),),

@@ -206,7 +206,7 @@ def _comes_of_data(error: SqlError) -> bool:
 
 def _memo_key(key: Row, forms: bool) -> Any:
     if forms:
-        key = tuple([repr(v) if isinstance(v, float | Decimal) else v for v in key])
+        key = tuple([repr(v) if isinstance(v, float | Decimal | tuple) else v for v in key])
     try:
         hash(key)
     except TypeError:

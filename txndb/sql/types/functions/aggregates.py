@@ -22,13 +22,13 @@ from txndb.sql.types.arithmetic import float_add, int8_overflow
 from txndb.sql.types.core import MULTIRANGES, SqlType
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.defined import DEFINITIONS
-from txndb.sql.types.functions import jsonmake, jsonrows, regression
+from txndb.sql.types.functions import arrays, jsonmake, jsonrows, regression
 from txndb.sql.types.functions.orderedsets import ordered_sets
 from txndb.sql.types.functions.resolve import AmbiguousError, bind_polymorphic, choose, concrete
 from txndb.sql.types.functions.scalar import missing, not_unique
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.numeric import decimals, money
-from txndb.sql.types.ordering import shape, sort_key
+from txndb.sql.types.ordering import sort_key
 from txndb.sql.types.textio import to_single
 
 
@@ -232,17 +232,6 @@ def _array_step(state: list[Any] | None, value: Any) -> list[Any]:
     return state
 
 
-def _arrays_step(state: list[Any] | None, value: list[Any] | None) -> list[Any]:
-    """As `_array_step`, of arrays: the result has one dimension more, so that all must have one shape."""
-    if value is None:
-        raise sql_error("22004", "cannot accumulate null arrays")
-    if state and shape(state[0]) != shape(value):
-        raise sql_error("2202E", "cannot accumulate arrays of different dimensionality")
-    if not value:
-        raise sql_error("2202E", "cannot accumulate empty arrays")
-    return _array_step(state, value)
-
-
 # --- variance: exact sums for NUMERIC, Youngs and Cramer's update for FLOAT8
 
 
@@ -378,7 +367,7 @@ def _others() -> Rows:
     yield "string_agg", AggregateRow((25, 25), 25, _nothing, _string_step, _join_text, None, False)
     yield "string_agg", AggregateRow((17, 17), 17, _nothing, _string_step, _join_bytes, None, False)
     yield "array_agg", AggregateRow((2776,), 2277, _nothing, _array_step, _same, None, False)
-    yield "array_agg", AggregateRow((2277,), 2277, _nothing, _arrays_step, _same, None, False)
+    yield "array_agg", AggregateRow((2277,), 2277, _nothing, _array_step, arrays.accumulated, None, False)
     names = (
         ("variance", True, False),
         ("var_samp", True, False),

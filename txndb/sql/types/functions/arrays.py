@@ -91,7 +91,7 @@ def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
         return a or b
     if len(a) + len(b) > ELEMENTS_MAX:
         raise sql_error("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
-    sizes_a, sizes_b = shape(a), shape(b)
+    sizes_a, sizes_b = _dimensions(a), _dimensions(b)
     if sizes_a[1:] == sizes_b[1:]:
         return with_bounds(a + b, lower_bounds(a))
     if sizes_a[1:] == sizes_b:
@@ -108,13 +108,31 @@ def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
     raise sql_error("2202E", "cannot concatenate incompatible arrays", detail=detail)
 
 
+def _dimensions(value: list[Any]) -> tuple[tuple[int, int], ...]:
+    """The lower bound and the size of each dimension."""
+    return tuple(zip(lower_bounds(value), shape(value), strict=True))
+
+
+def accumulated(items: list[Any] | None) -> list[Any] | None:
+    """The array that array_agg and ARRAY(subquery) make of arrays, none of which may be NULL or empty."""
+    if items is None:
+        return None
+    for item in items:
+        if item is None:
+            raise sql_error("22004", "cannot accumulate null arrays")
+        if not item or _dimensions(item) != _dimensions(items[0]):
+            what = "arrays of different dimensionality" if items[0] else "empty arrays"
+            raise sql_error("2202E", f"cannot accumulate {what}")
+    return array_of_arrays(items)
+
+
 def array_of_arrays(items: list[Any]) -> list[Any]:
     """ARRAY[…] of arrays, which must all have the same dimensions; of empty ones it is empty."""
-    shapes = {shape(item) for item in items if item is not None}
-    if len(shapes) > 1 or (None in items and shapes - {()}):
+    shapes = {_dimensions(item or []) for item in items}
+    if len(shapes) > 1:
         message = "multidimensional arrays must have array expressions with matching dimensions"
         raise sql_error("2202E", message)
-    return [] if shapes <= {()} else [list(item) for item in items]
+    return with_bounds([list(item) for item in items], (1, *lower_bounds(items[0]))) if any(items) else []
 
 
 def append(a: list[Any] | None, item: Any) -> list[Any]:
