@@ -231,6 +231,9 @@ class Ddl(Dml):
         actions = [f"RENAME COLUMN {column} TO {self.name('c')}", f"RENAME TO {self.name('t')}"]
         if len(table.writable) > 2:
             actions += [f"DROP COLUMN {column}{cascade}"] * 2
+        if table.kind == "p":
+            partition = self.pick(self.tables).name
+            actions += [f"DETACH PARTITION {partition}", f"ATTACH PARTITION {partition} DEFAULT"]
         if table.constraints:
             name = self.pick(table.constraints)
             actions += (f"DROP CONSTRAINT {name}{cascade}", f"VALIDATE CONSTRAINT {name}")

@@ -167,8 +167,10 @@ class Expressions:
         rest, inner = self._correlated(scope, depth)
         if family == "int" and self.chance(0.4):
             return Node(family, "(SELECT count(*) {})", (rest,))
-        if not inner.of(family):
-            return self.constant(family)
+        if not inner.of(family) or self.chance(0.2):
+            return Node(
+                family, "(SELECT {} {} LIMIT 1)", (self.expression(family, scope.plain(), depth), rest)
+            )
         column = self.pick(inner.of(family))
         if FAMILIES[family].min_max and self.chance(0.6):
             return canonical(family, sql(f"(SELECT {self.pick(('min', 'max'))}({column}) {{}})", rest))

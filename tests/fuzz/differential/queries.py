@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from tests.fuzz.differential.calls import PARTIAL
 from tests.fuzz.differential.expressions import COMPARISONS, DEPTH_MAX, Expressions, Scope, canonical
 from tests.fuzz.differential.schema import Table
-from tests.fuzz.differential.tree import Constant, Node, Statement, clause, listed, sql
+from tests.fuzz.differential.tree import NOTHING, Constant, Node, Statement, clause, listed, sql
 from tests.fuzz.differential.values import FAMILIES
 
 AGGREGATES: Final = (
@@ -70,12 +70,12 @@ class Queries(Expressions):
             return self._index_order()
         if draw < 0.3:
             table = self.pick(self.tables)
-            return Statement(
-                sql(f"SELECT * FROM {table.name} WHERE {{}}", self.index_search(table)), reads_only=True
-            )
+            lock = clause(" FOR UPDATE") if table.kind in "rp" and self.chance(0.2) else NOTHING
+            node = sql(f"SELECT * FROM {table.name} WHERE {{}}{{}}", self.index_search(table), lock)
+            return Statement(node, reads_only=True)
         if draw < 0.42:
             return Statement(self._nested_calls(), reads_only=True)
-        kinds = (self.select, self.select, self._one_table, self._one_table, self._grouped, self._grouped)
+        kinds = (self.select, self.select, self._one_table, self._distinct_on, self._grouped, self._grouped)
         query = self.pick(
             (*kinds, self._set_operation, self._cte, self._lateral, self._window, self._unnested)
         )()
@@ -160,6 +160,16 @@ class Queries(Expressions):
             columns.append(clause("{}", value))
         return sql(f"SELECT {{}} FROM {table}", listed(columns))
 
+    def _distinct_on(self) -> Query:
+        table, scope = self.table()
+        keys = [column for column in scope.columns if FAMILIES[column.kind].ordered]
+        if not keys:
+            return self.select()
+        key, value = self.pick(keys), self.pick(scope.columns)
+        order = f"{key}{self.pick(DIRECTIONS)}, {value}::text || ''"
+        text = f"SELECT DISTINCT ON ({key}) {{}} FROM {table}{{}} ORDER BY {order}"
+        return _query(text, [canonical(key.kind, key), value], self.where(scope))
+
     def _one_table(self) -> Query:
         table, scope = self.table()
         columns = [self.call_on(c, scope) if self.chance(0.5) else c for c in self.some(scope.columns, 3)]
@@ -204,7 +214,10 @@ class Queries(Expressions):
             if self.chance(0.3):
                 call = self.pick(("percentile_disc(0.5)", "mode()"))
                 return canonical(family, sql(f"{call} WITHIN GROUP ({order}){{}}", only))
-            call = self.pick((f"jsonb_agg({column}", f"string_agg({column}::text, ','"))
+            calls = [f"jsonb_agg({column}", f"string_agg({column}::text, ','", f"array_agg({column}"]
+            call = self.pick(
+                calls[:2] if FAMILIES[family].element else calls
+            )  # array_agg fails for some arrays
             return Node("text", f"({call} {order}, {column}::text || ''){{}})::text", (only,))
         if self.chance(0.2):
             return Node("int", f"count(*){{}}{over}", (only,))

@@ -14,7 +14,8 @@ from urllib.parse import urlsplit
 
 import psycopg
 
-from tests.fuzz.differential.tree import Statement
+from tests.fuzz.differential.tree import Node, Statement
+from tests.fuzz.differential.values import FAMILIES
 from tests.sql import wire
 
 SAME: Final = "same"
@@ -29,6 +30,7 @@ MALFORMED_TIME: Final = {"22007", "22008", "22009", "22023"}
 # All that is excluded from the comparison. docs/sql.md states each of these differences. The patterns are matched
 # against the statement's first word, the SQLSTATE and the message of one server's error.
 FAILING_CONSTANT: Final = "PostgreSQL computes a failing constant that perhaps no row needs"
+STABLE_IN_POSTGRES: Final = "PostgreSQL marks a function STABLE that is immutable in txndb"
 _DEFERRABLE_ARBITER: Final = {
     "a deferrable arbiter is rejected at another time": r"INSERT 55000 ON CONFLICT does not"
 }
@@ -87,6 +89,13 @@ def exclusion(patterns: dict[str, str], text: str, reply: Reply) -> str:
     )
 
 
+def _is_stable_only_in_postgres(node: Node) -> bool:
+    if node.text == "{}::text":
+        family = FAMILIES.get(node.parts[0].kind)
+        return family is not None and bool(family.element or family.types == ("money",))
+    return node.text.startswith(("convert_to(", "date_trunc({}, {}, {})"))
+
+
 def compare(statement: Statement, expected: Reply, actual: Reply) -> Verdict:
     return Verdict(_kind(statement, expected, actual), expected, actual)
 
@@ -128,7 +137,7 @@ class Session:
             return Reply("08006", str(error))
         for answer in outcome.answers:
             if answer.kind == "FATAL_ERROR":
-                context = re.findall("CONTEXT: .*", self.client.connection.get_error_message())
+                context = re.findall("(?:DETAIL|CONTEXT): .*", self.client.connection.get_error_message())
                 return Reply(answer.error[0] or "08006", " ".join([outcome.message, *context]))
         last = outcome.answers[-1]
         return Reply("", "", last.tag, tuple(column.type_oid for column in last.columns), last.rows)
@@ -198,6 +207,8 @@ class Servers:
             deferred = self.postgres.send("SET CONSTRAINTS ALL IMMEDIATE")
             expected = deferred if deferred.error else expected
         reason = exclusion(BY_POSTGRES, text, expected)
+        if expected.error == "42P17" and any(map(_is_stable_only_in_postgres, statement.node.descendants())):
+            reason = STABLE_IN_POSTGRES
         if not reason:
             actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""

@@ -18,12 +18,6 @@ Fails = Callable[[Script], bool]
 TRIES_MAX: Final = 400
 
 
-def _descendants(node: Node) -> Iterator[Node]:
-    for part in node.parts:
-        yield part
-        yield from _descendants(part)
-
-
 def _simpler(node: Node) -> Iterator[Node]:
     """Yield the tree with one branch cut, high branches first."""
     if node.kind == CLAUSE:
@@ -31,7 +25,7 @@ def _simpler(node: Node) -> Iterator[Node]:
     elif node.kind and node.parts:
         if node.kind in FAMILIES:
             yield Constant(node.kind, FAMILIES[node.kind].types[0], value=FAMILIES[node.kind].values[0])
-        yield from (part for part in _descendants(node) if part.kind == node.kind)
+        yield from (part for part in node.descendants() if part.kind == node.kind)
     for i, part in enumerate(node.parts):
         for less in _simpler(part):
             yield replace(node, parts=(*node.parts[:i], less, *node.parts[i + 1 :]))
@@ -78,7 +72,7 @@ def shrink(script: Script, fails: Fails, tries: int = TRIES_MAX) -> Script:
     script = _fewer_statements(script, still_fails)
     for i in reversed(range(len(script))):
         script = _simplify(script, i, still_fails)
-    for name in sorted({node.column for statement in script for node in _descendants(statement.node)} - {""}):
+    for name in sorted({node.column for statement in script for node in statement.node.descendants()} - {""}):
         narrower = [replace(statement, node=_without_column(statement.node, name)) for statement in script]
         if still_fails(narrower):
             script = narrower

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -33,6 +33,11 @@ class Node:
         if self.separator:
             return self.separator.join(filter(None, parts))
         return self.text.format(*parts) if parts else self.text
+
+    def descendants(self) -> Iterator[Node]:
+        for part in self.parts:
+            yield part
+            yield from part.descendants()
 
     def __str__(self) -> str:
         return self.write(None)
