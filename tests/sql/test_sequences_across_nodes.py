@@ -70,3 +70,11 @@ def test_counters_of_earlier_versions_keep_their_meaning(stored) -> None:
     counter = Counter.decode(sequence, data)
     assert counter.next_values(sequence, 1)[0] == 10 + shift + 2 * taken
     assert counter.encode(sequence, 3) == data
+
+
+@pytest.mark.parametrize("change", ["INCREMENT -1", "MAXVALUE 129 CYCLE"])
+def test_an_alter_that_is_rolled_back_does_not_turn_the_sequence_back(trio, change) -> None:
+    a = trio[0]
+    a.prepare("BEGIN", f"ALTER SEQUENCE s {change}")
+    assert a(NEXT) == "0A000"
+    assert a("ROLLBACK", NEXT) == [130]

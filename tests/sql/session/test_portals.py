@@ -269,3 +269,15 @@ def test_d1_d2_a_block_with_a_suspended_portal_commits_under_its_lease(
         return txn.not_after is not None, revoked
 
     assert run_async(run()) == (True, [True] if change.startswith("ALTER") else [])
+
+
+def test_a_portal_has_no_side_effects_for_rows_that_were_not_asked_for() -> None:
+    async def run() -> None:
+        session = await _session()
+        await session.execute("CREATE SEQUENCE s")
+        await session.execute("BEGIN")
+        assert await _open(session, sql="SELECT nextval('s') FROM t") == [(1,), (2,)]
+        assert (await session.execute("SELECT currval('s')")).rows == [(2,)]
+        assert len(await _rest(session)) == COUNT - 2
+
+    run_async(run())

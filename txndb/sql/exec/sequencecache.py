@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from txndb.errors import sql_error
+from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
 from txndb.txn.api import KV, Lock, Txn
@@ -166,8 +166,8 @@ class SequenceCache:
         usable = block.is_left(_definition(sequence)) and self._monotonic_us() < block.lease_end_us
         return block.take() if usable else None
 
-    async def next_value(self, sequence: SequenceDesc) -> int:
-        """The next value, after renewing the lease or taking a block."""
+    async def next_value(self, sequence: SequenceDesc, committed: SequenceDesc) -> int:
+        """The next value, after renewing the lease or taking a block. `committed`: the sequence before own DDL."""
         block, definition = self._blocks[sequence.id], _definition(sequence)
         async with block.lock:
             if (value := self.cached_value(sequence)) is not None:
@@ -178,7 +178,7 @@ class SequenceCache:
             ):
                 size = block.next_size(BLOCK_NUMBERS, began_us)
                 block.values = range(0)
-                values = await self._take_values(sequence, size)
+                values = await self._take_values(sequence, committed, size)
                 if block.recalls != recalls:  # a setval() may have come after the block was taken
                     return values[0]
                 block.values, block.used, block.definition = values, 0, definition
@@ -225,10 +225,15 @@ class SequenceCache:
         txn.put(sequence_key(sequence.id), counter.encode(sequence, self._kv.version_in_use))
         await txn.commit()
 
-    async def _take_values(self, sequence: SequenceDesc, count: int) -> range:
+    async def _take_values(self, sequence: SequenceDesc, committed: SequenceDesc, count: int) -> range:
         async def take(txn: Txn) -> range:
             counter, me = await self._locked(txn, sequence, Lock.EXCLUSIVE), self._node()
             values, holders = counter.next_values(sequence, count), counter.holders
+            if _turns_back(values, counter, committed):
+                raise FeatureNotSupportedError(
+                    f'sequence "{sequence.name}" cannot turn back before its ALTER SEQUENCE is committed',
+                    hint="Other sessions would draw its values again. Commit first, or add RESTART.",
+                )
             if holders is not None:
                 holders = (*(node for node in holders if node != me), me)
             await self._store(txn, sequence, Counter(values[-1], True, holders))
@@ -312,3 +317,9 @@ def _as_used(counter: Counter, use: BlockUse | None) -> Counter:
     if use is None or not counter.is_called or use.last_taken != counter.last_value:
         return counter
     return msgspec.structs.replace(counter, last_value=use.last_used)
+
+
+def _turns_back(values: range, counter: Counter, committed: SequenceDesc) -> bool:
+    """Whether a block goes against the direction of a sequence that does not cycle."""
+    steps = (values[0] - counter.last_value, values.step)
+    return not committed.cycle and any(step * committed.increment < 0 for step in steps)

@@ -14,7 +14,7 @@ from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.rights.acls import SELECT, UPDATE, USAGE
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, SessionInfo
 from txndb.sql.exec.sequencecache import BLOCK_NUMBERS, Counter, SequenceCache
 
 __all__ = ["BLOCK_NUMBERS", "SequenceState", "sequence_functions"]
@@ -23,8 +23,9 @@ __all__ = ["BLOCK_NUMBERS", "SequenceState", "sequence_functions"]
 class SequenceState:
     """A session's access to sequences, and what currval() and lastval() answer."""
 
-    def __init__(self, cache: SequenceCache) -> None:
+    def __init__(self, cache: SequenceCache, info: SessionInfo) -> None:
         self.cache = cache
+        self._info = info
         self.current: dict[int, int] = {}
         self.last: int | None = None
         """The sequence that was drawn from last."""
@@ -37,10 +38,16 @@ class SequenceState:
         """nextval()."""
         value = self.cache.cached_value(sequence)
         if value is None:
-            value = wait(self.cache.next_value(sequence))
+            value = wait(self.cache.next_value(sequence, self._committed(sequence)))
         self.current[sequence.id] = value
         self.last = sequence.id
         return value
+
+    def _committed(self, sequence: SequenceDesc) -> SequenceDesc:
+        """The sequence as other sessions see it: the running transaction may have altered it."""
+        base = self._info.running.base if self._info.running is not None else None
+        found = base.descriptors.get(sequence.id) if base is not None else None
+        return found if isinstance(found, SequenceDesc) else sequence
 
     def follow_restart(self, old_id: int, new_id: int) -> None:
         """RESTART gives a sequence a new id. That does not change currval()."""

@@ -42,7 +42,7 @@ class SessionContext:
         self.services = services
         self.info = info
         self.settings = settings
-        self.sequences = SequenceState(services.sequences)
+        self.sequences = SequenceState(services.sequences, info)
         self.locks = info.locks = AdvisoryLocks(services, info, lambda: self.waits.lock_us)
         self.inbox = info.inbox = Inbox(services.notifications, info)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)

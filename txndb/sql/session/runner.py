@@ -224,7 +224,7 @@ class QueryRunner:
     def _begin(self, portal: Portal, block: Block, catalog: Catalog, found: Executable) -> None:
         columns = promised_columns(found, portal.prepared.source)
         x = self._context.exec_context(block, catalog, found.parameters(portal.params))
-        portal.begin(block, columns, found.stream(x))
+        portal.begin(block, columns, found.stream(x), has_effects=found.plan.has_effects)
 
     async def open_cursor(
         self, node: ast.DeclareCursor, source: Source, params: Sequence[object], block: Block

@@ -59,13 +59,21 @@ class Portal:
         """Whether it is a snapshot for this query alone, to be released with it."""
         self.depth = depth
         """How many savepoints were open when it was bound."""
+        self._rows_ahead = 1
+        """The rows that are read beyond those asked for, to know whether there are more. None with side effects."""
         self.tag = "SELECT 0"
         """Its command tag, but for the count."""
 
     def begin(
-        self, block: Block, columns: tuple[ColumnInfo, ...] | None, stream: AsyncIterator[list[Any]]
+        self,
+        block: Block,
+        columns: tuple[ColumnInfo, ...] | None,
+        stream: AsyncIterator[list[Any]],
+        *,
+        has_effects: bool,
     ) -> None:
         """Its query runs in `block`."""
+        self._rows_ahead = 0 if has_effects else 1
         self.block, self.columns, self.stream, self.readable = block, columns, stream, True
 
     def hold(self, result: Result) -> None:
@@ -80,7 +88,7 @@ class Portal:
     async def read(self, max_rows: int) -> None:
         """Read until there are more rows than asked for, or no more at all (0: all)."""
         try:
-            while not self.done and (not max_rows or len(self.buffer) <= max_rows):
+            while not self.done and (not max_rows or len(self.buffer) < max_rows + self._rows_ahead):
                 assert self.stream is not None and self.block is not None
                 batch = await anext(self.stream, None)
                 self.block.check_lease()  # that there is no row is an answer too
