@@ -25,6 +25,7 @@ class Portal:
     """A bound statement, perhaps half read."""
 
     __slots__ = (
+        "_rows_ahead",
         "block",
         "buffer",
         "columns",
