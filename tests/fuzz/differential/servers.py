@@ -27,7 +27,7 @@ DEFINITION_ERRORS: Final = (*RUNTIME_ERRORS, "2B", "42", "55")
 MALFORMED_TIME: Final = {"22007", "22008", "22009", "22023"}
 """A text that is no date or time is often wrong in its format, in a field and in its zone at once."""
 
-# All that is excluded from the comparison. docs/sql.md states each of these differences. The patterns are matched
+# All that is excluded from the comparison. docs/sql.md states these differences. The patterns are matched
 # against the statement's first word, the SQLSTATE and the message of one server's error.
 FAILING_CONSTANT: Final = "PostgreSQL computes a failing constant that perhaps no row needs"
 STABLE_IN_POSTGRES: Final = "PostgreSQL marks a function STABLE that is immutable in txndb"
@@ -35,7 +35,6 @@ _DEFERRABLE_ARBITER: Final = {
     "a deferrable arbiter is rejected at another time": r"INSERT 55000 ON CONFLICT does not"
 }
 BY_POSTGRES: Final = {
-    FAILING_CONSTANT: r"\w+ 22\w+ .* CONTEXT: .* = DEFAULT WHERE",  # in the action of a foreign key
     **_DEFERRABLE_ARBITER,
     "PostgreSQL cannot alter what something else uses": r"ALTER (0A000|55006|2BP01 cannot drop index) ",
     "PostgreSQL tells a domain from its base type": r"\w+ 42(883|804|846) .*\b(positive|amount|word)\b",
@@ -198,7 +197,7 @@ class Servers:
                 return Verdict(EXCLUDED, expected, self.txndb.send("ROLLBACK"), reason)
             return compare(statement, expected, self.txndb.send(text))
         planned = self.postgres.attempt(f"EXPLAIN {text}", params) if statement.lazy else Reply()
-        if planned.error.startswith(("22", "23")):
+        if planned.error.startswith(("22", "23")) or planned.message.startswith("cannot convert"):
             return Verdict(EXCLUDED, planned, Reply(), FAILING_CONSTANT)
         # PostgreSQL goes first, and commits only when it is known that txndb has not refused the statement.
         keep, undo = self.postgres.begin()
@@ -209,11 +208,21 @@ class Servers:
         reason = exclusion(BY_POSTGRES, text, expected)
         if expected.error == "42P17" and any(map(_is_stable_only_in_postgres, statement.node.descendants())):
             reason = STABLE_IN_POSTGRES
+        if child := re.match(r'22.* CONTEXT: .*"UPDATE (?:ONLY )?(\S+) SET', str(expected)):
+            self.postgres.query(undo)
+            self.postgres.begin()
+            reason = FAILING_CONSTANT if self._fails_without_rows_in(child[1], text, params) else ""
         if not reason:
             actual = self.txndb.attempt(text, params)
             reason = exclusion(BY_TXNDB, text, actual) if actual.error != expected.error else ""
         self.postgres.query(undo if reason or expected.error else keep)
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
+
+    def _fails_without_rows_in(self, table: str, text: str, params: tuple[str | None, ...]) -> bool:
+        """Whether PostgreSQL fails in the action of a foreign key even if the referring table is empty."""
+        self.postgres.query(f"SET session_replication_role = replica; DELETE FROM {table}")
+        self.postgres.query("RESET session_replication_role")
+        return self.postgres.send(text, params).error.startswith("22")
 
 
 @contextmanager
