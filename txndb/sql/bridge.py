@@ -26,6 +26,7 @@ from txndb.errors import FeatureNotSupportedError
 from txndb.limits import STATEMENT_TURN_STEPS
 
 T = TypeVar("T")
+G = TypeVar("G", bound=greenlet)
 
 
 class _Strand(greenlet):
@@ -33,6 +34,12 @@ class _Strand(greenlet):
 
     steps = 0
     next_turn = STATEMENT_TURN_STEPS
+
+
+def _sharing_context(new: G) -> G:
+    """A greenlet begins with empty context variables. The statement's trace and the simulator need the task's."""
+    new.gr_context = getcurrent().gr_context
+    return new
 
 
 def is_bridged() -> bool:
@@ -82,7 +89,7 @@ def steps_taken() -> int:
 
 def uninterruptible(work: partial[T]) -> T:
     """Run a function without pausing at its yield points, even if the caller is bridged."""
-    return cast(T, greenlet(work).switch())
+    return cast(T, _sharing_context(greenlet(work)).switch())
 
 
 def on_new_stack(work: partial[T]) -> T:
@@ -92,7 +99,7 @@ def on_new_stack(work: partial[T]) -> T:
 
 @coroutine
 def _relay(work: partial[T]) -> Generator[Any, None, T]:
-    strands = [_Strand(work)]
+    strands = [_sharing_context(_Strand(work))]
     resume: Callable[[], Any] = strands[0].switch
     while True:
         try:
@@ -105,7 +112,7 @@ def _relay(work: partial[T]) -> Generator[Any, None, T]:
                 resume = partial(strands[-1].switch, value)
                 continue
             if isinstance(value, partial):
-                strands.append(_Strand(value))
+                strands.append(_sharing_context(_Strand(value)))
             else:
                 yield value
             resume = strands[-1].switch

@@ -27,6 +27,8 @@ class Restarts:
 
     def __init__(self, rng: Random) -> None:
         self.moves = rng.choice((0.05, 0.2))
+        self._moves_due = 2.0
+        """Successful draws earn moves. Where a commit takes seconds, more moves would starve all clients."""
         self._odd_epochs = count(1, 2)
 
     async def set_up(self, client: SqlClient) -> None:
@@ -46,18 +48,20 @@ class Restarts:
             return epoch
 
         async def move() -> int:
-            if chance < self.moves / 3:
+            if chance < 0.1:
                 return await client.transaction(restart)
             return int((await client.single(_SETVAL, writes=True)).rows[0][0]) // _EPOCH
 
         async def draw() -> int:
             insert = "INSERT INTO draws (id) VALUES (nextval('drawn')) RETURNING id"
-            sql = insert if chance < 0.6 else "SELECT nextval('drawn')"
+            sql = insert if chance < 0.7 else "SELECT nextval('drawn')"
             return int((await client.single(sql, writes=True)).rows[0][0])
 
-        await client.operation(
-            *(("move", None, None, move) if chance < self.moves else ("generate", None, None, draw))
-        )
+        if chance < 0.3 and self._moves_due >= 1:
+            self._moves_due -= 1
+            await client.operation("move", None, None, move)
+        elif await client.operation("generate", None, None, draw):
+            self._moves_due += self.moves
 
     async def read_all(self, client: SqlClient) -> None:
         """Reads the numbers that two rows have. There must be none."""
