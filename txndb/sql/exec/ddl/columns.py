@@ -392,7 +392,12 @@ def _held_again(c: DdlContext, table: TableDesc, name: str) -> tuple[TableDesc, 
         expr = parse_expression(column.generated or "")
         value = bind_index_expression(c, table, expr, "index expressions")
         cells[column.position] = gen.value(value)
-        renewed = msgspec.structs.replace(column, type_oid=value.type.oid, typmod=value.type.typmod)
+        renewed = msgspec.structs.replace(
+            column,
+            type_oid=value.type.oid,
+            typmod=value.type.typmod,
+            fields=stored_fields(c.catalog, value.type.oid),
+        )
         changed = with_column(changed, renewed)
     return changed, gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
 

@@ -409,6 +409,7 @@ def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: An
             found.typmod,
             found.not_null,
             domain_id=found.domain_id,
+            fields=stored_fields(table.c.catalog, found.type_oid),
         )
         if found.generated is not None and "GENERATED" in like.including:
             column = msgspec.structs.replace(column, generated=found.generated)

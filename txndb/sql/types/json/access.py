@@ -308,7 +308,7 @@ def delete_path(text: str, path: list[str | None]) -> str:
     """jsonb #- text[]."""
     value = load(text)
     _no_scalar(value, "delete path in")
-    return dump(_changed(value, path, _remove)) if path else text
+    return dump(_changed(value, path, _remove)) if path and value else text
 
 
 def _setter(new: Any, create: bool) -> Change:
@@ -331,7 +331,7 @@ def set_path(text: str, path: list[str | None], new: str, create: bool = True) -
     """jsonb_set."""
     value = load(text)
     _no_scalar(value, "set path in")
-    return dump(_changed(value, path, _setter(load(new), create))) if path else text
+    return dump(_changed(value, path, _setter(load(new), create))) if path and (value or create) else text
 
 
 def set_path_lax(
