@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.errors import DiskFullError
 from txndb.ids import Timestamp
-from txndb.limits import LOG_ROOM_BYTES_MIN
+from txndb.limits import CATALOG_LEASE_US, LOG_ROOM_BYTES_MIN
 from txndb.ranges.command import IngestCommand
 from txndb.ranges.replica import brings_data
 from txndb.sim.machine.disk import FREE_BYTES
@@ -96,3 +96,14 @@ def test_writes_wait_for_engines_that_are_behind_and_reads_go_on(behind: str, mo
         assert world.at(first, "SELECT v FROM t WHERE k = 2") == []
         assert all(node.metrics()["txndb_write_stall_seconds_total"] > 1 for node in nodes)
     assert world.finish(insert).tag == "INSERT 0 1"
+
+
+def test_reads_go_on_in_a_stall_that_outlasts_the_catalog_lease(monkeypatch) -> None:
+    world = table()
+    first = leader(world)
+    for number in (1, 2, 3):
+        monkeypatch.setattr(world.node(number).engine, "is_behind", lambda: True)
+    world.wait(2 * CATALOG_LEASE_US / 1e6)
+    read = world.loop.create_task(world.connect(first).execute("SELECT v FROM t"))
+    world.wait(1)
+    assert read.done() and not read.exception()

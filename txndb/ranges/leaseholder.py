@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from txndb.clock import Clock
-from txndb.encoding.keys import META_END
+from txndb.encoding.keys import CLUSTER, META, META_END
 from txndb.errors import InternalError, SqlError, TxndbError, UnavailableError
 from txndb.ids import AttemptId, ReplicaId, Timestamp, make_timestamp
 from txndb.limits import (
@@ -783,8 +783,12 @@ class Leaseholder:
             self._waits.for_time(wait_us, handle, request)
         return wait_us > 0
 
-    def _is_held_back(self, handle: Handle, request: api.Request) -> bool:
-        """Park a write whose turn has not come."""
+    def _is_held_back(self, handle: Handle, request: api.OnePhase | api.Prepare | api.Ingest) -> bool:
+        """Park a write whose turn has not come. The cluster's own rows pass: every read needs a catalog lease."""
+        if not isinstance(request, api.Ingest) and all(
+            key.startswith((META, CLUSTER)) for key, _ in request.writes
+        ):
+            return False
         wait_us = self.writes_from_us - self.clock.source.monotonic_us()
         if wait_us > 0:
             self._waits.for_time(wait_us, handle, request)
