@@ -116,6 +116,10 @@ class NodeProcess:
         from txndb.server.access.setup import Access
 
         config = self.config
+        if config.init and not config.join:
+            raise ConfigError(
+                "--init needs --join", hint="Name all nodes: they are asked whether a cluster exists."
+            )
         source = make_time_source(config.clock)
         self._limits = descriptors.fit(config.limits, stderr_event)
         in_memory = config.data_dir is None or config.store == "memory"
