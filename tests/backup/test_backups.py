@@ -225,6 +225,23 @@ def test_a_bad_manifest_hides_no_other_backup_and_blocks_no_new_one(one, other, 
         assert rows(other, "TABLE t") == [(1,), (2,)]
 
 
+def test_a_broken_chain_is_listed_with_a_warning_and_its_errors_name_the_next_step(one, other, tmp_path):
+    one.execute("CREATE TABLE t AS SELECT 1 AS v")
+    names = [rows(one, f"BACKUP INTO {into}'{tmp_path}'")[0][0] for into in ("", "LATEST IN ", "LATEST IN ")]
+    (tmp_path / f"{names[0]}.manifest").unlink()
+    (tmp_path / names[0] / "done").unlink()  # An earlier release wrote no such file.
+    assert len(rows(other, f"SHOW BACKUPS IN '{tmp_path}'")) == 2
+    warnings = " ".join(other.notices)
+    assert all(f'"{name}" cannot be used' in warnings for name in names[1:])
+    for sql, hint in (
+        (f"RESTORE FROM '{tmp_path}'", "--at"),
+        (f"SHOW BACKUPS IN '{tmp_path}' WITH check_files", "full backup"),
+    ):
+        with pytest.raises(txndb.Error, match=names[0]) as caught:
+            other.execute(sql)
+        assert hint in caught.value.hint
+
+
 def test_the_files_of_a_backup_that_failed_are_no_fault(one, tmp_path):
     one.execute(f"BACKUP INTO '{tmp_path}'")
     (tmp_path / "20990101T000000.000000Z-00000000").mkdir()

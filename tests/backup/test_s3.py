@@ -1,11 +1,14 @@
 """Every kind of object, from one real node through an S3 server to another. pg_dump is the judge."""
 
+import asyncio
 from urllib.request import Request, urlopen
 
 import psycopg
 import pytest
 
 from tests.sql.dump.test_round_trip import SCRIPT, definitions, restored, rows
+from txndb.errors import SqlError
+from txndb.server.disk.locations import open_location
 from txndb.tools.localcluster import LocalCluster
 
 
@@ -22,6 +25,12 @@ def bucket(monkeypatch):
     urlopen(Request(f"{endpoint}/backups", method="PUT")).close()
     yield "s3://backups"
     server.stop()
+
+
+def test_a_missing_object_is_reported_like_a_missing_file(bucket):
+    with pytest.raises(SqlError) as caught:
+        asyncio.run(open_location(bucket).read("gone"))
+    assert caught.value.message == f"could not read {bucket}/gone: No such file or directory"
 
 
 @pytest.mark.process

@@ -117,9 +117,11 @@ class RealLocation:
         try:
             return await self.aside(work)
         except self._files.errors as error:
-            full = getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT)
-            code = "58P01" if isinstance(error, FileNotFoundError) else "53100" if full else "58030"
-            reason = getattr(error, "strerror", None) or " ".join(str(error).partition("\n\n")[0].split())
+            if isinstance(error, FileNotFoundError):  # S3 words this as a whole HTTP response.
+                code, reason = "58P01", os.strerror(errno.ENOENT)
+            else:
+                code = "53100" if getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT) else "58030"
+                reason = getattr(error, "strerror", None) or " ".join(str(error).partition("\n\n")[0].split())
             raise sql_error(code, f"could not {verb} {self.address}/{name}: {reason}") from None
 
 

@@ -102,14 +102,17 @@ def _checksum(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-class _DamagedError(SqlError):
-    def __init__(self, name: str) -> None:
-        super().__init__("58030", f'backup file "{name}" is damaged: its checksum does not match')
+class BadFileError(SqlError):
+    """A file of a backup is missing or damaged. One that cannot be reached now is not bad, for it may be intact."""
+
+
+def _damaged(name: str) -> BadFileError:
+    return BadFileError("58030", f'backup file "{name}" is damaged: its checksum does not match')
 
 
 def _unpack(name: str, data: bytes, checksum: str) -> list[tuple[Index, bytes]]:
     if _checksum(data) != checksum:
-        raise _DamagedError(name)
+        raise _damaged(name)
     return _decode_file(zlib.decompress(data))
 
 
@@ -128,12 +131,9 @@ class Archive:
         found = {name.removesuffix(_MANIFEST) for name in top if name.endswith(_MANIFEST)}
         for name in top:
             if name not in found and _NAME.fullmatch(name):
-                try:
-                    await self.location.read(name + _DONE)
+                with suppress(BadFileError):
+                    await self._read(name + _DONE)
                     found.add(name)
-                except SqlError as error:
-                    if error.code != "58P01":
-                        raise
         return sorted(found)
 
     async def intact(self, names: Sequence[str]) -> AsyncIterator[Manifest]:
@@ -141,28 +141,39 @@ class Archive:
         for name in names:
             try:
                 yield await self.manifest(name)
-            except SqlError as error:
-                self._note(name, error)
+            except BadFileError as error:
+                self.faults[name] = error
 
     async def is_restorable(self, last: Manifest) -> bool:
         """Whether all manifests that this backup builds on can be read."""
         try:
             await self.chain(last)
-        except SqlError as error:
-            self._note(last.name, error)
+        except BadFileError as error:
+            self.faults[last.name] = error
             return False
         return True
 
-    def _note(self, name: str, error: SqlError) -> None:
-        """Only a file that is missing or damaged is passed over. One that cannot be reached now may be intact."""
-        if not isinstance(error, _DamagedError) and error.code != "58P01":
-            raise error
-        self.faults[name] = error
+    async def note_broken_chains(self, backups: Sequence[Manifest]) -> None:
+        """Add to `faults` the increments that build on a manifest that cannot be read. The oldest comes first."""
+        listed = {backup.name for backup in backups}
+        for backup in backups:
+            if backup.base in self.faults:
+                self.faults[backup.name] = self.faults[backup.base]
+            elif backup.base and backup.base not in listed:
+                await self.is_restorable(backup)
+
+    async def _read(self, name: str) -> bytes:
+        try:
+            return await self.location.read(name)
+        except SqlError as error:
+            if error.code != "58P01":
+                raise
+            raise BadFileError(error.code, error.message) from None
 
     async def manifest(self, name: str) -> Manifest:
-        checksum, _, text = (await self.location.read(name + _MANIFEST)).partition(b"\n")
+        checksum, _, text = (await self._read(name + _MANIFEST)).partition(b"\n")
         if checksum != _checksum(text).encode():
-            raise _DamagedError(name + _MANIFEST)
+            raise _damaged(name + _MANIFEST)
         if msgspec.json.decode(text)["format"] > FORMAT:
             raise sql_error("0A000", f'backup "{name}" was written by a later release of txndb')
         return msgspec.json.decode(text, type=Manifest)
@@ -179,7 +190,7 @@ class Archive:
         for number, file in enumerate(backup.files):
             if any(index in indexes for index in file.indexes):
                 name = backup.file_name(number)
-                data = await self.location.read(name)
+                data = await self._read(name)
                 for index, page in await self.location.aside(partial(_unpack, name, data, file.sha256)):
                     if index in indexes:
                         yield index, page
@@ -191,8 +202,6 @@ class Archive:
             raise error
         self.progress.bytes_total = sum(file.size for backup in backups for file in backup.files)
         for backup in backups:
-            if backup.base:
-                await self.manifest(backup.base)
             async for _, page in self.pages(backup, {CATALOGUE, *backup.whole, *backup.continued}):
                 await self.location.aside(partial(decode_page, page))
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from txndb.errors import DiskFullError, SnapshotTooOldError, TxndbError, sql_error
 from txndb.ids import Timestamp, make_timestamp, physical_us
-from txndb.sql.backup.archive import Archive, Manifest, Target
+from txndb.sql.backup.archive import Archive, BadFileError, Manifest, Target
 from txndb.sql.backup.holds import Hold, Holds
 from txndb.sql.backup.restoring import Restoring
 from txndb.sql.backup.selection import Selection
@@ -48,6 +48,11 @@ _OPTIONS: Final = {
 }
 """Whose each is, and whether it has a value."""
 _TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."
+_RESTORE_ANOTHER: Final = (
+    "Put the file back from a copy, or restore a backup that does not need it: SHOW BACKUPS (txndb backup list) has "
+    "the times for AS OF SYSTEM TIME (--at)."
+)
+_REPLACE: Final = "Put the file back from a copy, or take a full backup and then delete the older ones."
 
 
 async def run(session: Session, node: BackupStatement, _s: Source, params: Any, _b: Block | None) -> Result:
@@ -69,8 +74,12 @@ async def run(session: Session, node: BackupStatement, _s: Source, params: Any, 
             found = await _restore(session, node, archive, params)
         else:
             found = [backup async for backup in archive.intact(await _some_names(archive))]
+            await archive.note_broken_chains(found)
             if "check_files" in dict(node.options) or not found:
                 await archive.verify(found)
+    except BadFileError as bad:
+        bad.hint = _RESTORE_ANOTHER if node.verb == "RESTORE" else _REPLACE
+        raise
     finally:
         session.context.info.copying = None
     for name, error in archive.faults.items():
@@ -223,13 +232,9 @@ async def _release(holds: Holds, first: int, last: int, expired: int = 0) -> Non
 async def _covering(archive: Archive, at: int | None) -> Manifest:
     names = await _some_names(archive)
     if at is None:
-        async for found in archive.intact(names[-1:]):
-            return found
-        error = archive.faults[names[-1]]  # an earlier backup is not restored unasked: it lacks commits
-        error.hint = (
-            "SHOW BACKUPS lists the earlier backups. Restore one AS OF SYSTEM TIME (--at) its end_time."
-        )
-        raise error
+        return await archive.manifest(
+            names[-1]
+        )  # an earlier backup is not restored unasked: it lacks commits
     async for found in archive.intact([name for name in names if name >= _stamp(at)]):
         if found.since <= at:
             return found
