@@ -58,12 +58,12 @@ from txndb.sql.plan.fields import all_fields, named_field, row_null_test, type_o
 from txndb.sql.plan.folding import as_aggregate
 from txndb.sql.plan.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.plan.inline import inlined
-from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, SortItem
+from txndb.sql.plan.logical import ApplyKind, Logical, Project, SortItem
 from txndb.sql.plan.overloads import visible_functions
 from txndb.sql.plan.rowqueries import RowQuery
 from txndb.sql.plan.scope import Scope, Statement
 from txndb.sql.plan.sets import call_of
-from txndb.sql.plan.subqueries import outer_aggregate, where_reached
+from txndb.sql.plan.subqueries import outer_aggregate, where_reached, with_applies
 from txndb.sql.plan.subscripts import bind_access, root_of, with_part
 from txndb.sql.plan.views import star_text
 from txndb.sql.plan.windows import Windows, bind_call, is_window_function
@@ -164,11 +164,7 @@ class ExprBinder:
 
     def take_applies(self, plan: Logical) -> Logical:
         """Put the subqueries met so far over `plan`."""
-        for col, subplan, kind, outer in self.applies:
-            columns = (*plan.columns, col) if col is not None else (*plan.columns, *subplan.columns)
-            may_fail = col is not None and col.id in self.st.may_fail
-            param = self.st.new_outer() if kind == "scalar" and not outer and not may_fail else None
-            plan = Apply(columns, plan, subplan, kind, outer, param, may_fail=may_fail)
+        plan = with_applies(self.st, plan, self.applies)
         self.applies = []
         return plan
 

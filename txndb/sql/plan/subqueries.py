@@ -3,8 +3,8 @@ values that are needed before any row, and with aggregates that belong to the qu
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.parse import ast
@@ -13,13 +13,19 @@ from txndb.sql.plan.inline import inlined
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, ValuesRows, is_volatile_plan
 from txndb.sql.plan.scope import Scope, Statement
 
+CHAIN_MAX: Final = 128
+GROUP_MAX: Final = 40
+
+Subquery = tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
+"""The column for its value, its plan, its kind, and the outer columns that it reads with their parameters."""
+
 
 class Binder(Protocol):
     """What this needs of a binder of expressions."""
 
     st: Statement
     scope: Scope
-    applies: list[tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]]
+    applies: list[Subquery]
 
     def bind(self, node: ast.Expr) -> Bound:
         """Bind one expression."""
@@ -32,6 +38,39 @@ def columns_read(exprs: Binder, expr: Bound) -> list[Col]:
     """The columns of the own query that an expression reads, through its subqueries too."""
     reads = {made: [column for column, _ in outer] for made, _, _, outer in exprs.applies}
     return [read for column in columns_of(expr).values() for read in reads.get(column, [column])]
+
+
+def with_applies(st: Statement, plan: Logical, applies: Sequence[Subquery]) -> Logical:
+    """Put an `Apply` for each subquery over the plan.
+
+    Every step of planning recurses over the plan, so a chain of a thousand would exhaust the stack. Beyond the first
+    `CHAIN_MAX`, subqueries are therefore grouped: `t, LATERAL (SELECT (q1), (q2), …)`. A group sets the parameters of
+    all its members. Uncorrelated subqueries have groups of their own, so that they still run once.
+    """
+    for col, subplan, kind, outer in applies[:CHAIN_MAX]:
+        may_fail = col is not None and col.id in st.may_fail
+        param = st.new_outer() if kind == "scalar" and not outer and not may_fail else None
+        made = subplan.columns if col is None else (col,)
+        plan = Apply((*plan.columns, *made), plan, subplan, kind, outer, param, may_fail=may_fail)
+    for group in _groups(applies[CHAIN_MAX:]):
+        row = with_applies(st, ValuesRows((), ((),)), [(col, sub, kind, ()) for col, sub, kind, _ in group])
+        outer = tuple(pair for *_, pairs in group for pair in pairs)
+        plan = Apply((*plan.columns, *row.columns), plan, row, "lateral", outer)
+    return plan
+
+
+def _groups(applies: Sequence[Subquery]) -> list[list[Subquery]]:
+    """Divide subqueries into groups. A subquery that reads the value of another comes in a later group."""
+    uncorrelated = [one for one in applies if not one[3]]
+    groups = [uncorrelated[at : at + GROUP_MAX] for at in range(0, len(uncorrelated), GROUP_MAX)]
+    group: list[Subquery] = []
+    for one in applies:
+        if not one[3]:
+            continue
+        if len(group) in (0, GROUP_MAX) or any(read == col for read, _ in one[3] for col, *_ in group):
+            groups.append(group := [])
+        group.append(one)
+    return groups
 
 
 # --- branches

@@ -67,7 +67,10 @@ def _prune(node: Logical, needed: set[int]) -> Logical:
             return _prune(node.input, needed)
         case Apply():
             outer = {c.id for c, _ in node.outer}
-            subplan = _prune(node.subplan, {c.id for c in node.subplan.columns})
+            read = {c.id for c in node.subplan.columns}
+            if node.kind == "lateral" and isinstance(node.subplan, Apply):  # a group of subqueries
+                read &= needed
+            subplan = _prune(node.subplan, read)
             return node.with_inputs((_prune(node.input, needed | outer), subplan))
     inputs = node.inputs()
     return node.with_inputs(tuple(_prune(i, needed) for i in inputs)) if inputs else node
