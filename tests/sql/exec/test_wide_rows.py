@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.sql.harness import Database, rows, run_async
+from txndb.errors import SqlError
 from txndb.limits import NodeLimits
 from txndb.sql.exec.memory import Budget
 
@@ -30,6 +31,15 @@ QUERIES = {
     "union": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} UNION SELECT '') u",
     "sort": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} ORDER BY -g) o",
     "hash join": f"SELECT sum(length(x)) FROM generate_series(1, {COUNT}) h JOIN {ROWS} ON g = h",
+    "computed join keys": f"SELECT count(*) * {WIDTH} FROM {SERIES} JOIN generate_series(1, {COUNT}) h"
+    f" ON {WIDE} = rpad(h::text, {WIDTH}, 'x')",
+    "one computed join key": f"SELECT sum(length(x)) FROM generate_series(1, {COUNT}) h JOIN {ROWS}"
+    f" ON x = rpad(h::text, {WIDTH}, 'x')",
+    "except": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} EXCEPT SELECT '') u",
+    "intersect": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} INTERSECT SELECT x FROM {ROWS}) u",
+    "materialized": f"WITH c AS MATERIALIZED (SELECT x FROM {ROWS}) SELECT sum(length(x)) / 2"
+    " FROM (TABLE c UNION ALL TABLE c) u",
+    "loop join": f"SELECT sum(length(x)) FROM (VALUES (0), (-1)) a (h) LEFT JOIN {ROWS} ON g * h >= 0",
 }
 
 
@@ -69,6 +79,43 @@ def test_wide_rows_are_not_all_held_at_once(name: str, tmp_path: Path) -> None:
     limits = NodeLimits(statement_memory_bytes=8_000_000)
     database.services.budget = Budget(limits, lambda: FileScratch(tmp_path / "scratch"))
     run_async(_check(database, QUERIES[name]))
+    assert database.services.budget.bytes == 0
+
+
+_LEFT = "SELECT g % 900 AS k, repeat('x', 2000) || g % 2 AS x FROM generate_series(1, 4000) g"
+_RIGHT = "SELECT g % 601 + 500 AS k, repeat('x', 2000) || g % 2 AS x FROM generate_series(1, 3000) g"
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        *(f"{_LEFT} {op} {_RIGHT}" for op in ("INTERSECT", "INTERSECT ALL", "EXCEPT", "EXCEPT ALL")),
+        f"WITH c AS MATERIALIZED ({_LEFT}) TABLE c UNION ALL TABLE c",
+        f"SELECT * FROM (VALUES (0), (501), (503)) a (h) FULL JOIN ({_RIGHT}) r ON k < h",
+    ],
+)
+def test_rows_in_a_scratch_file_give_the_same_result_in_the_same_order(sql: str) -> None:
+    async def run(memory: int) -> object:
+        database = Database()
+        database.services.budget = Budget(NodeLimits(statement_memory_bytes=memory))
+        return await rows(await database.session(), sql)
+
+    assert run_async(run(1)) == run_async(run(1 << 30))
+
+
+def test_a_window_fails_only_if_it_really_holds_too_much() -> None:
+    async def run() -> None:
+        database = Database()
+        database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        session = await database.session()
+        for sql in (f"SELECT count(x) OVER () FROM {ROWS}", f"SELECT count({WIDE}) OVER () FROM {SERIES}"):
+            with pytest.raises(SqlError) as caught:
+                await rows(session, sql)
+            assert caught.value.code == "53200"
+        shared = f"(SELECT {WIDE} AS x FROM generate_series(1, 2) g) s, {SERIES}"
+        assert await rows(session, f"SELECT DISTINCT count(x) OVER () FROM {shared}") == [(2 * COUNT,)]
+
+    run_async(run())
 
 
 @pytest.mark.parametrize(

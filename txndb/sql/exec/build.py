@@ -39,9 +39,11 @@ from txndb.sql.exec.operators.recursion import Recursive, WorkingTable
 from txndb.sql.exec.operators.rowlocks import LockingScan, ScanLocking
 from txndb.sql.exec.operators.scan import BoundsCode, LookupJoin, PointScan, SpanScan, VirtualScan
 from txndb.sql.exec.operators.search import InvertedScan
+from txndb.sql.exec.operators.setop import SetOperation
 from txndb.sql.exec.operators.sort import Order, Sort
 from txndb.sql.exec.operators.window import Function, Window
 from txndb.sql.exec.program import make_program
+from txndb.sql.exec.sizes import short_key
 from txndb.sql.exec.table import TableCodec, table_codec
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Bound, Call, Case, Col, Const, Places, columns_of, is_volatile
@@ -237,10 +239,15 @@ class Builder:
     def _distinct(self, node: ph.DistinctRows) -> ops.Operator:
         return Distinct(self.build(node.input), self.group_keys(node.input, node.keys))
 
-    def group_keys(self, below: ph.Physical, exprs: Sequence[Bound], *, join: bool = False) -> Batch:
-        """Hashable keys, equal exactly when SQL's grouping says so. For joins: None if any part is NULL."""
+    def group_keys(
+        self, below: ph.Physical, exprs: Sequence[Bound], *, join: bool = False, short: bool = False
+    ) -> Batch:
+        """Hashable keys, equal exactly when SQL's grouping says so. For joins: None if any part is NULL. With `short`,
+        long values are replaced by their digests; keys that are compared with each other must agree in that."""
         gen = self.gen(below)
         parts = [e if (key := group_key(e.type)) is None else Call(e.type, "key", (e,), key) for e in exprs]
+        if short:
+            parts = [Call(e.type, "short key", (e,), short_key) for e in parts]
         if len(parts) == 1:
             body = gen.value(parts[0])
         elif not join:
@@ -265,7 +272,7 @@ class Builder:
         key = self.group_keys(either, [Col(node.types[slot], columns[slot]) for slot in range(node.width)])
         if node.op == "UNION":
             return Distinct(ops.UnionAll(left, right), key)
-        return ops.SetOperation(node.op, node.all, left, right, key)
+        return SetOperation(node.op, node.all, left, right, key)
 
     def _hash_aggregate(self, node: ph.HashAggregate, below: ops.Operator) -> ops.Operator:
         """Keys and arguments that may be wide are computed by a projection below, which bounds their batches."""
@@ -305,12 +312,12 @@ class Builder:
         slots = [self.param_count + index - OUTER_PARAM for _, index in node.outer]
         keyed = None
         if node.keyed is not None:
-            below = node.keyed.subplan
+            below, short = node.keyed.subplan, _any_wide(node.keyed.inner, node.keyed.outer)
             keyed = KeyedRows(
                 self.build(below),
                 node.kind,
-                self.group_keys(below, node.keyed.inner, join=True),
-                self.group_keys(node.input, node.keyed.outer, join=True),
+                self.group_keys(below, node.keyed.inner, join=True, short=short),
+                self.group_keys(node.input, node.keyed.outer, join=True, short=short),
                 node.keyed.indexed,
             )
         rows, before = self.build(node.input), self.effects.count
@@ -360,12 +367,13 @@ class Builder:
         return row_condition(gen, conditions)
 
     def _hash_join(self, node: ph.HashJoin) -> ops.Operator:
+        short = _any_wide(node.left_keys, node.right_keys)
         return HashJoin(
             self._input(node.left, node.conditions),
             self.build(node.right),
             kind=node.kind,
-            left_key=self.group_keys(node.left, node.left_keys, join=True),
-            right_key=self.group_keys(node.right, node.right_keys, join=True),
+            left_key=self.group_keys(node.left, node.left_keys, join=True, short=short),
+            right_key=self.group_keys(node.right, node.right_keys, join=True, short=short),
             left_width=node.left.width,
             right_width=node.right.width,
             condition=self._condition(node, node.conditions),
@@ -409,6 +417,11 @@ def _projection(
     if any(map(may_widen, exprs)):
         return ops.WideProject(below, bounded_project(gen, exprs, conditions))
     return ops.Project(below, batch_project(gen, exprs, conditions))
+
+
+def _any_wide(left: Sequence[Bound], right: Sequence[Bound]) -> bool:
+    """Whether either side of a join computes a key that may be of any size."""
+    return any(map(may_widen, (*left, *right)))
 
 
 def _over_projection(node: ph.HashAggregate) -> tuple[list[Bound], ph.HashAggregate]:

@@ -91,7 +91,7 @@ class ExecContext:
         self.env = env
         self.catalog = catalog
         self.txn = txn
-        self.shared: dict[int, list[Any]] = {}
+        self.shared: dict[int, Any] = {}
         """Rows of common tables, by number."""
         self.working: dict[int, list[Any]] = {}
         """The last round's rows of recursive ones."""

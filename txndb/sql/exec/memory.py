@@ -9,17 +9,22 @@ Values are pickled: nobody but this process ever reads the file.
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from sys import getsizeof
 from typing import Any, Final, Protocol
 
+from txndb.errors import sql_error
 from txndb.limits import NodeLimits
-from txndb.sql.exec.sizes import BATCH_BYTES, value_bytes
+from txndb.sql.exec.sizes import BATCH_BYTES, rows_bytes, value_bytes
 
 SPILL_BYTES_MIN: Final = 1024 * 1024
 """Who holds less keeps it, whatever others hold: a file for each few rows would help nobody."""
 PARTITIONS: Final = 32
 PART_ROWS: Final = 1024
 """Rows that are written and read at once: a millisecond or two."""
+RESIDENT_BUDGETS: Final = 4
+"""Rows that cannot be written out may take this many times the statement's budget."""
+WIDE_BYTES: Final = 128
 
 Ref = tuple[int, int]
 """Where something lies in a scratch file: (offset, bytes)."""
@@ -92,6 +97,11 @@ class Hold:
         self._scratch: Scratch | None = None
         self.bytes = 0
 
+    @property
+    def budget(self) -> Budget:
+        """The node's budget."""
+        return self._usage.budget
+
     def add(self, size: int) -> bool:
         """Count so many bytes more; whether it is time to write some of them out."""
         usage = self._usage
@@ -128,6 +138,95 @@ class Hold:
         self.clear()
         if self._scratch is not None:
             self._scratch.close()
+
+
+class RowStore:
+    """Rows that are read any number of times, in order, like PostgreSQL's tuplestore. Those beyond the budget are in
+    the scratch file."""
+
+    __slots__ = ("_hold", "refs", "rows")
+
+    def __init__(self, hold: Hold) -> None:
+        self._hold = hold
+        self.rows: list[Any] = []
+        """The first rows, which stay in memory."""
+        self.refs: list[Ref] = []
+
+    async def fill(self, batches: AsyncIterator[list[Any]], count: Callable[[int], None]) -> None:
+        """Store all rows. `count` is told the length of each batch."""
+        full = False
+        unwritten: list[Any] = []
+        size = 0
+        async for batch in batches:
+            count(len(batch))
+            if not full:
+                self.rows += batch
+                full = self._hold.add(rows_bytes(batch))
+                continue
+            unwritten += batch
+            size += rows_bytes(batch)
+            if size >= BATCH_BYTES or len(unwritten) >= PART_ROWS:
+                self.refs.append(await self._hold.write(unwritten))
+                unwritten, size = [], 0
+        if unwritten:
+            self.refs.append(await self._hold.write(unwritten))
+
+    async def batches(self, most: int) -> AsyncIterator[list[Any]]:
+        """All rows. Those in memory come `most` at a time."""
+        for at in range(0, len(self.rows), most):
+            yield self.rows[at : at + most]
+        for ref in self.refs:
+            yield await self._hold.read(ref)
+
+
+class StatementRowStore(RowStore):
+    """A store that no operator owns. It releases its memory and its file when the statement's context is dropped."""
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        self._hold.__exit__()
+
+
+class ResidentRows:
+    """Bounds the rows that an operator must have in memory all at once.
+
+    The usual estimate counts a value once for each row that shares it, which must not fail a statement. So once the
+    estimate exceeds the bound, the wide values are counted exactly. The number of rows bounds the narrow ones.
+    """
+
+    __slots__ = ("_bytes", "_estimate", "_limit", "_pending", "_seen", "_what")
+
+    def __init__(self, budget: Budget, what: str) -> None:
+        self._limit = RESIDENT_BUDGETS * budget.statement_bytes
+        self._what = what
+        self._estimate = self._bytes = 0
+        self._pending: list[list[Any]] = []
+        self._seen: set[int] = set()
+
+    async def add(self, rows: list[Any], give_way: Callable[[int], Awaitable[None]]) -> None:
+        """Count more rows, and raise 53200 if they are too large."""
+        self._estimate += rows_bytes(rows)
+        self._pending.append(rows)
+        while self._estimate > self._limit and self._pending:
+            self._count(batch := self._pending.pop())
+            if self._bytes > self._limit:
+                raise sql_error(
+                    "53200",
+                    f"out of memory: {self._what} takes more than {self._limit} bytes",
+                    hint="Use fewer or narrower rows, or start the node with a higher --limit statement_memory_bytes.",
+                )
+            await give_way(len(batch))
+
+    def _count(self, values: Iterable[Any]) -> None:
+        for value in values:
+            if (size := getsizeof(value)) >= WIDE_BYTES:
+                if id(value) in self._seen:
+                    continue
+                self._seen.add(id(value))
+                self._bytes += size
+            if isinstance(value, tuple | list | dict):
+                self._count(value.values() if isinstance(value, dict) else value)
 
 
 class Partitions:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from hashlib import sha256
 from sys import getsizeof
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ BATCH_BYTES: Final = 1024 * 1024
 """An operator that makes new values ends its batch with the row that exceeds this size."""
 SAMPLE_ROWS: Final = 8
 """Rows of a batch, or elements of a long array, that are looked at."""
+KEY_LENGTH_MAX: Final = 256
 _SCALARS: Final = frozenset((int, str, bytes, float, bool, type(None)))
 
 
@@ -33,3 +35,12 @@ def rows_bytes(rows: Sequence[Any]) -> int:
     others = len(rows) - 1
     sample = rows[: others : others // SAMPLE_ROWS + 1]
     return value_bytes(rows[-1]) + (sum(map(value_bytes, sample)) * others // len(sample) if others else 0)
+
+
+def short_key(key: Any) -> Any:
+    """A hash key whose long strings are replaced by their SHA-256, in a form that no SQL value has."""
+    if isinstance(key, tuple):
+        return tuple(map(short_key, key))
+    if isinstance(key, str | bytes) and len(key) > KEY_LENGTH_MAX:
+        return Ellipsis, sha256(key.encode(errors="surrogatepass") if isinstance(key, str) else key).digest()
+    return key

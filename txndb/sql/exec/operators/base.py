@@ -14,6 +14,7 @@ from typing import Any
 from txndb.errors import sql_error
 from txndb.sql.exec.codegen import Batch, BoundedBatch, Row
 from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
+from txndb.sql.exec.memory import StatementRowStore
 
 Rows = list[Row]
 
@@ -209,55 +210,6 @@ class UnionAll(Operator):
             await x.give_way(16)
 
 
-class SetOperation(Operator):
-    """INTERSECT and EXCEPT [ALL] of rows compared by key."""
-
-    __slots__ = ("all", "key", "left", "op", "right")
-
-    def __init__(self, op: str, every: bool, left: Operator, right: Operator, key: Batch) -> None:
-        self.op = op
-        self.all = every
-        self.left = left
-        self.right = right
-        self.key = key
-
-    async def collect(self, x: ExecContext) -> Rows:
-        left = await self.left.collect(x)
-        right = await self.right.collect(x)
-        x.hold(len(left) + len(right))
-        counts: dict[Any, int] = {}
-        for key in self.key(right, x.params, x.env):
-            counts[key] = counts.get(key, 0) + 1
-        kept = (self._intersect if self.op == "INTERSECT" else self._except)(left, counts, x)
-        return kept if self.all else self._first(kept, x)
-
-    def _first(self, rows: Rows, x: ExecContext) -> Rows:
-        seen: dict[Any, Row] = {}
-        for row, key in zip(rows, self.key(rows, x.params, x.env), strict=True):
-            seen.setdefault(key, row)
-        return list(seen.values())
-
-    def _intersect(self, left: Rows, counts: dict[Any, int], x: ExecContext) -> Rows:
-        kept: Rows = []
-        for row, key in zip(left, self.key(left, x.params, x.env), strict=True):
-            count = counts.get(key, 0)
-            if count:
-                kept.append(row)
-                if self.all:
-                    counts[key] = count - 1
-        return kept
-
-    def _except(self, left: Rows, counts: dict[Any, int], x: ExecContext) -> Rows:
-        kept: Rows = []
-        for row, key in zip(left, self.key(left, x.params, x.env), strict=True):
-            count = counts.get(key, 0)
-            if not count:
-                kept.append(row)
-            elif self.all:
-                counts[key] = count - 1
-        return kept
-
-
 class Shared(Operator):
     """Rows that are made at their first use in a statement."""
 
@@ -267,12 +219,15 @@ class Shared(Operator):
         self.input = input_
         self.number = number
 
-    async def collect(self, x: ExecContext) -> Rows:
-        rows = x.shared.get(self.number)
-        if rows is None:
-            rows = x.shared[self.number] = await self.input.collect(x)
-            x.hold(len(rows))
-        return rows
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        store = x.shared.get(self.number)
+        if store is None:
+            store = StatementRowStore(x.holding())
+            await store.fill(self.input.batches(x), x.hold)
+            x.shared[self.number] = store
+        async for batch in store.batches(PAUSE_ROWS):
+            yield batch
+            await x.give_way(len(batch))
 
 
 class Singly(Operator):

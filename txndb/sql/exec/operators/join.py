@@ -7,7 +7,7 @@ from typing import Any
 
 from txndb.sql.exec.codegen import Batch, Row
 from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
-from txndb.sql.exec.memory import Hold, Partitions, Ref
+from txndb.sql.exec.memory import Hold, Partitions, Ref, RowStore
 from txndb.sql.exec.operators.base import Operator, Rows
 from txndb.sql.exec.operators.sort import IN_TURN, merged, written
 from txndb.sql.exec.sizes import rows_bytes
@@ -279,35 +279,46 @@ class LoopJoin(Operator):
         self.volatile = volatile
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        right = await self.right.collect(x)
-        x.hold(len(right))
-        matched = bytearray(len(right)) if self.kind == "FULL" else None
-        outer = self.kind in ("LEFT", "FULL")
-        padding = (None,) * self.right_width
+        with x.holding() as hold:
+            right = RowStore(hold)
+            await right.fill(self.right.batches(x), x.hold)
+            matched: dict[int, bytearray] | None = {} if self.kind == "FULL" else None
+            padding = (None,) * self.right_width if self.kind in ("LEFT", "FULL") else None
+            async for batch in self.left.batches(x):
+                for row in batch:
+                    found = False
+                    for number, ref in enumerate((None, *right.refs)):
+                        others = right.rows if ref is None else await hold.read(ref)
+                        hits = None if matched is None else matched.setdefault(number, bytearray(len(others)))
+                        out = await self._join(x, row, others, hits)
+                        await x.give_way(len(others) + 1)
+                        if out:
+                            found = True
+                            yield out
+                    if padding is not None and not found:
+                        yield [row + padding]
+            if matched is None:
+                return
+            for number, ref in enumerate((None, *right.refs)):
+                others = right.rows if ref is None else await hold.read(ref)
+                if rest := _unmatched(others, matched.get(number, bytearray(len(others))), self.left_width):
+                    yield rest
+
+    async def _join(self, x: ExecContext, row: Row, others: Rows, matched: bytearray | None) -> Rows:
+        """Join one left row with some right rows, and mark those that match."""
         condition, volatile, p, env = self.condition, self.volatile, x.params, x.env
-        async for batch in self.left.batches(x):
-            for row in batch:
-                if condition is None and matched is None:
-                    out = [row + other for other in right]
-                else:
-                    out = []
-                    for i, other in enumerate(right):
-                        joined = row + other
-                        if condition is None or (
-                            await x.call(condition, joined) if volatile else condition(joined, p, env)
-                        ):
-                            out.append(joined)
-                            if matched is not None:
-                                matched[i] = 1
-                if outer and not out:
-                    out.append(row + padding)
-                await x.give_way(len(right) + 1)
-                if out:
-                    yield out
-        if matched is not None:
-            rest = _unmatched(right, matched, self.left_width)
-            if rest:
-                yield rest
+        if condition is None and matched is None:
+            return [row + other for other in others]
+        out = []
+        for i, other in enumerate(others):
+            joined = row + other
+            if condition is None or (
+                await x.call(condition, joined) if volatile else condition(joined, p, env)
+            ):
+                out.append(joined)
+                if matched is not None:
+                    matched[i] = 1
+        return out
 
 
 def _unmatched(right: Rows, matched: bytearray, left_width: int) -> Rows:

@@ -15,8 +15,9 @@ from itertools import islice
 from typing import Any, Protocol
 
 from txndb.errors import sql_error
-from txndb.sql.exec.codegen import Batch, Codegen, batch_project, row_tuple
+from txndb.sql.exec.codegen import Batch, Codegen, batch_project, bounded_project, may_widen, row_tuple
 from txndb.sql.exec.context import PAUSE_ROWS, ROWS_HELD_MAX, ExecContext
+from txndb.sql.exec.memory import ResidentRows
 from txndb.sql.exec.operators.base import Operator, Rows
 from txndb.sql.exec.operators.frames import Partition, Ranges, Spans, checked, frames
 from txndb.sql.plan import physical as ph
@@ -58,27 +59,23 @@ class Window(Operator):
 
     async def _partitions(self, x: ExecContext) -> AsyncIterator[Rows]:
         rows: Rows = []
-        with x.holding() as hold:
-            last: Any = None
-            async for batch in self.input.batches(x):
-                hold.add(0)
-                if self.partition is None:
-                    rows += batch
-                    _check(rows)
-                    continue
-                keys = await x.call(self.partition, batch)
-                first = 0
-                for place, key in enumerate(keys):
-                    if key != last and (rows or place):
-                        rows += batch[first:place]
-                        if rows:
-                            yield rows
-                        rows, first = [], place
-                    last = key
-                rows += batch[first:]
-                _check(rows)
-            if rows:
-                yield rows
+        resident = None
+        last: Any = None
+        async for batch in self.input.batches(x):
+            first = 0
+            for place, key in enumerate(await x.call(self.partition, batch) if self.partition else ()):
+                if key != last and (rows or place):
+                    rows += batch[first:place]
+                    if rows:
+                        yield rows
+                    rows, first, resident = [], place, None
+                last = key
+            rows += batch[first:]
+            _check(rows)
+            resident = resident or ResidentRows(x.holding().budget, "a window's partition")
+            await resident.add(batch[first:], x.give_way)
+        if rows:
+            yield rows
 
 
 def _check(rows: Rows) -> None:
@@ -89,13 +86,14 @@ def _check(rows: Rows) -> None:
 class Function:
     """One call, compiled."""
 
-    __slots__ = ("args", "call", "descending", "distances", "keep", "ranges")
+    __slots__ = ("args", "call", "descending", "distances", "keep", "ranges", "wide")
 
     def __init__(self, builder: Compiler, below: ph.Physical, call: WindowCall) -> None:
         frame = call.frame
         null = Const(BOOL, None)
         self.call = call
-        self.args = batch_project(builder.gen(below), call.args)
+        self.wide = any(map(may_widen, call.args))
+        self.args: Any = (bounded_project if self.wide else batch_project)(builder.gen(below), call.args)
         self.keep: Batch | None = None
         if call.filter is not None:
             gen = builder.gen(below)
@@ -109,7 +107,7 @@ class Function:
 
     async def column(self, x: ExecContext, part: Partition) -> list[Any]:
         """The values of all rows."""
-        args = await x.map(self.args, part.rows)
+        args = await (self._wide_args(x, part.rows) if self.wide else x.map(self.args, part.rows))
         keep = await x.map(self.keep, part.rows) if self.keep is not None else None
         distances = checked(self.call.frame, await x.call(self.distances, ()))
         ranges = None
@@ -128,6 +126,17 @@ class Function:
             values += piece
             await x.give_way(len(piece))
         return values
+
+    async def _wide_args(self, x: ExecContext, rows: Rows) -> Rows:
+        """Compute arguments that may be of any size a few at a time, so that too many of them are noticed early."""
+        resident = ResidentRows(x.holding().budget, "a window function's input")
+        args: Rows = []
+        while len(args) < len(rows):
+            made, _ = await x.call(self.args, rows[len(args) : len(args) + PAUSE_ROWS])
+            args += made
+            await resident.add(made, x.give_way)
+            await x.give_way(0)
+        return args
 
     def _values(
         self, part: Partition, args: list[Any], keep: list[bool] | None, spans: Iterator[Spans]
