@@ -89,7 +89,7 @@ def exclusion(patterns: dict[str, str], text: str, reply: Reply) -> str:
 
 
 def _is_stable_only_in_postgres(node: Node) -> bool:
-    if node.text == "{}::text":
+    if node.text in ("{}::text", "{}::numeric"):
         family = FAMILIES.get(node.parts[0].kind)
         return family is not None and bool(family.element or family.types == ("money",))
     return node.text.startswith(("convert_to(", "date_trunc({}, {}, {})"))

@@ -67,6 +67,7 @@ from txndb.sql.plan.subqueries import outer_aggregate, where_reached, with_appli
 from txndb.sql.plan.subscripts import bind_access, root_of, with_part
 from txndb.sql.plan.views import star_text
 from txndb.sql.plan.windows import Windows, bind_call, is_window_function
+from txndb.sql.types import network
 from txndb.sql.types.core import (
     BOOL,
     INT4,
@@ -77,6 +78,7 @@ from txndb.sql.types.core import (
     array_of,
     element_of,
     row_type,
+    type_by_oid,
 )
 from txndb.sql.types.functions.arrays import accumulated
 from txndb.sql.types.functions.orderedsets import ORDERED_SETS
@@ -804,6 +806,8 @@ class ExprBinder:
         def body(left: Bound) -> Bound:
             equal = self.operator("=", left, right, node.pos)
             value = left if left.type.kind == "record" else equal.children()[0]  # as the operator takes it
+            if value.type.oid == network.CIDR:  # PostgreSQL compares it as INET
+                value = coerce(self.st, value, type_by_oid(network.INET), "i")
             return Case(value.type, ((equal, Const(value.type, None)),), value)
 
         return _named(first, body)

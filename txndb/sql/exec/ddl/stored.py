@@ -26,7 +26,7 @@ from txndb.sql.plan.bind_dml import assign, bind_default, column_type, next_valu
 from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.coerce import MOMENTS, coerce
 from txndb.sql.plan.deparse import quote_literal
-from txndb.sql.plan.expr import Bound, Call, Col, Untyped, walk
+from txndb.sql.plan.expr import Bound, Call, Col, IsDistinct, Untyped, walk
 from txndb.sql.plan.logical import Logical
 from txndb.sql.plan.rules.fold_constants import fold
 from txndb.sql.plan.scope import Scope, Statement
@@ -117,6 +117,7 @@ def bind_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: as
 def _may_change(c: DdlContext, node: Bound) -> bool:
     """Whether a node's value may depend on the session. A literal's does not if it is of a date or time, which is
     stored written out, or a label, which means one value. The test of a domain changes no value."""
+    node = node.equal if isinstance(node, IsDistinct) else node
     if not isinstance(node, Call) or node.volatility == "i" or node.name.startswith("domain"):
         return False
     return not (node.cast and isinstance(node.args[0], Untyped)) or _reads_session(c, node.type)
