@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import tracemalloc
 from pathlib import Path
 
@@ -37,7 +38,7 @@ QUERIES = {
     f" ON x = rpad(h::text, {WIDTH}, 'x')",
     "except": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} EXCEPT SELECT '') u",
     "intersect": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} INTERSECT SELECT x FROM {ROWS}) u",
-    "materialized": f"WITH c AS MATERIALIZED (SELECT x FROM {ROWS}) SELECT sum(length(x)) / 2"
+    "volatile CTE": f"WITH c AS (SELECT x, random() FROM {ROWS}) SELECT sum(length(x)) / 2"
     " FROM (TABLE c UNION ALL TABLE c) u",
     "loop join": f"SELECT sum(length(x)) FROM (VALUES (0), (-1)) a (h) LEFT JOIN {ROWS} ON g * h >= 0",
 }
@@ -90,7 +91,7 @@ _RIGHT = "SELECT g % 601 + 500 AS k, repeat('x', 2000) || g % 2 AS x FROM genera
     "sql",
     [
         *(f"{_LEFT} {op} {_RIGHT}" for op in ("INTERSECT", "INTERSECT ALL", "EXCEPT", "EXCEPT ALL")),
-        f"WITH c AS MATERIALIZED ({_LEFT}) TABLE c UNION ALL TABLE c",
+        f"WITH c AS (SELECT *, random() < 2 FROM ({_LEFT}) l) TABLE c UNION ALL TABLE c",
         f"SELECT * FROM (VALUES (0), (501), (503)) a (h) FULL JOIN ({_RIGHT}) r ON k < h",
     ],
 )
@@ -101,6 +102,26 @@ def test_rows_in_a_scratch_file_give_the_same_result_in_the_same_order(sql: str)
         return await rows(await database.session(), sql)
 
     assert run_async(run(1)) == run_async(run(1 << 30))
+
+
+@pytest.mark.parametrize(
+    ("made", "read", "code"),
+    [("1 / (500 - g)", "1", "22012"), ("1", "1 / (500 - g)", "22012"), ("nextval('q')", "1", "53200")],
+)
+@pytest.mark.parametrize("form", ["SELECT {} FROM c", "SELECT sum({}) FROM c"])
+def test_a_statement_that_fails_releases_its_cte_at_once(made: str, read: str, code: str, form: str) -> None:
+    async def run() -> None:
+        database = Database()
+        budget = database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        session = await database.session()
+        await session.execute("CREATE SEQUENCE q")
+        with pytest.raises(SqlError) as caught:
+            await rows(session, f"WITH c AS (SELECT g, x, random(), {made} FROM {ROWS}) {form.format(read)}")
+        for _ in range(10):
+            await asyncio.sleep(0)  # The event loop closes the operators that were abandoned.
+        assert (caught.value.code, budget.bytes) == (code, 0)
+
+    run_async(run())
 
 
 def test_a_window_fails_only_if_it_really_holds_too_much() -> None:

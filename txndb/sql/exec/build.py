@@ -59,6 +59,8 @@ class Builder:
         self.catalog = catalog
         self.param_count = param_count
         self.effects = Effects()
+        self.shares_rows = False
+        """Whether an operator keeps the rows of a CTE in the statement's context."""
         self._locking = 0
         """How many of the scans built so far lock their rows."""
 
@@ -354,7 +356,7 @@ class Builder:
         return WorkingTable(node.number)
 
     def _shared(self, node: ph.SharedRows) -> ops.Operator:
-        before = self.effects.count
+        self.shares_rows, before = True, self.effects.count
         rows = self.build(node.input)
         return (SharedOnDemand if self.effects.count > before else ops.Shared)(rows, node.number)
 

@@ -10,7 +10,7 @@ from txndb.errors import LimitError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.exec.deferred import Deferred
-from txndb.sql.exec.memory import Budget, Hold, Usage
+from txndb.sql.exec.memory import Budget, Hold, StatementRowStore, Usage
 from txndb.sql.types import EvalContext
 from txndb.txn.api import ReadView, Txn
 
@@ -128,6 +128,13 @@ class ExecContext:
                 f"the statement holds more than {ROWS_HELD_MAX} rows in memory",
                 hint="Sort, group or join fewer rows at once.",
             )
+
+    def release_shared(self) -> None:
+        """Free the rows of CTEs, when the statement has ended."""
+        for rows in self.shared.values():
+            if isinstance(rows, StatementRowStore):
+                rows.release()
+        self.shared.clear()
 
     def with_view(self, view: ReadView) -> ExecContext:
         """The same run over another view."""

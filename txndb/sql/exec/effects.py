@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.sql.exec.context import PAUSE_ROWS, ExecContext
+from txndb.sql.exec.memory import ResidentRows
 from txndb.sql.exec.operators.base import Operator, Rows, Singly
 from txndb.sql.exec.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.plan.calls import has_side_effects
@@ -92,13 +93,15 @@ class SharedOnDemand(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         made: list[Any] = x.shared.setdefault(self.number, [])
         if not made:
-            made.append(self.input.batches(x))  # the batches follow it
-        at = 1
+            resident = ResidentRows(x.holding().budget, "a CTE with side effects")
+            made += (self.input.batches(x), resident)  # the batches follow them
+        at = 2
         while True:
             if at == len(made):
                 if (batch := await anext(made[0], None)) is None:
                     return
                 x.hold(len(batch))
                 made.append(batch)
+                await made[1].add(batch, x.give_way)
             yield made[at]
             at += 1

@@ -70,6 +70,7 @@ class Executable:
         "param_types",
         "plan",
         "read_only",
+        "shares_rows",
         "uses",
         "uses_more",
     )
@@ -102,6 +103,7 @@ class Executable:
         else:
             self.operator = change(builder, root)
         self.changes = [(number, change(builder, one)) for number, one in plan.changes]
+        self.shares_rows = builder.shares_rows
         self.may_wait = plan.has_effects or steps_taken() - steps_before > FUNCTION_NODES
         """Whether it must run bridged: it calls a function that waits, or is large enough to have yield points."""
 
@@ -113,12 +115,16 @@ class Executable:
         """All of it: (rows affected or returned, rows for the client)."""
         if self.may_wait and not is_bridged():
             return await bridged(self.run(x))
-        if self.calls:
-            made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
-        elif self.changes:
-            made = await run_together(x, self.changes, self._run)
-        else:
-            made = await self._run(x)
+        try:
+            if self.calls:
+                made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
+            elif self.changes:
+                made = await run_together(x, self.changes, self._run)
+            else:
+                made = await self._run(x)
+        except BaseException:
+            x.release_shared()  # The traceback keeps the context, which must not keep the rows of CTEs.
+            raise
         if x.changed is not None:
             await settle(x)
         return made
@@ -169,6 +175,8 @@ class Executable:
         if self.changes or self.plan.may_write:
             return self._whole(x)
         batches = self.operator.batches(x)
+        if self.shares_rows:
+            batches = _releasing_shared(x, batches)
         if to_the_end and self.plan.has_effects:
             batches = rebatched(batches)
         return self._entering(x, batches) if self.calls or self.may_wait else batches
@@ -188,6 +196,15 @@ class Executable:
     async def _whole(self, x: ExecContext) -> AsyncIterator[list[Row]]:
         _, rows = await self.run(x)
         yield rows
+
+
+async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+    """Drop the rows of CTEs when a stream ends, also if a traceback keeps the context."""
+    try:
+        async for batch in batches:
+            yield batch
+    finally:
+        x.release_shared()
 
 
 def _row_by_row(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> _Change:

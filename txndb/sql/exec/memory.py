@@ -138,6 +138,7 @@ class Hold:
         self.clear()
         if self._scratch is not None:
             self._scratch.close()
+            self._scratch = None
 
 
 class RowStore:
@@ -180,12 +181,16 @@ class RowStore:
 
 
 class StatementRowStore(RowStore):
-    """A store that no operator owns. It releases its memory and its file when the statement's context is dropped."""
+    """A store that no operator owns. It is released when the statement's context drops it."""
 
     __slots__ = ()
 
-    def __del__(self) -> None:
+    def release(self) -> None:
+        """Give the memory and the file back."""
+        self.rows = []
         self._hold.__exit__()
+
+    __del__ = release
 
 
 class ResidentRows:

@@ -223,7 +223,11 @@ class Shared(Operator):
         store = x.shared.get(self.number)
         if store is None:
             store = StatementRowStore(x.holding())
-            await store.fill(self.input.batches(x), x.hold)
+            try:
+                await store.fill(self.input.batches(x), x.hold)
+            except BaseException:
+                store.release()
+                raise
             x.shared[self.number] = store
         async for batch in store.batches(PAUSE_ROWS):
             yield batch
