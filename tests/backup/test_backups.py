@@ -246,3 +246,4 @@ def test_the_files_of_a_backup_that_failed_are_no_fault(one, tmp_path):
     one.execute(f"BACKUP INTO '{tmp_path}'")
     (tmp_path / "20990101T000000.000000Z-00000000").mkdir()
     assert len(rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files")) == 1
+    assert any("has no manifest" in str(notice) for notice in one.notices)

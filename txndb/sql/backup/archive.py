@@ -122,6 +122,8 @@ class Archive:
     def __init__(self, location: Location, progress: CopyProgress) -> None:
         self.location = location
         self.progress = progress
+        self.unfinished: list[str] = []
+        """Directories with neither a manifest nor the file that says that there was one."""
         self.faults: dict[str, SqlError] = {}
         """The backups that were passed over, by name, each with the reason."""
 
@@ -134,6 +136,7 @@ class Archive:
                 with suppress(BadFileError):
                     await self._read(name + _DONE)
                     found.add(name)
+        self.unfinished = sorted(name for name in top if name not in found and _NAME.fullmatch(name))
         return sorted(found)
 
     async def intact(self, names: Sequence[str]) -> AsyncIterator[Manifest]:

@@ -379,7 +379,6 @@ class Builder:
             left_width=node.left.width,
             right_width=node.right.width,
             condition=self._condition(node, node.conditions),
-            volatile=any(map(is_volatile, node.conditions)),
         )
 
     def _loop_join(self, node: ph.LoopJoin) -> ops.Operator:
@@ -390,7 +389,6 @@ class Builder:
             left_width=node.left.width,
             right_width=node.right.width,
             condition=self._condition(node, node.conditions),
-            volatile=any(map(is_volatile, node.conditions)),
         )
 
     def _lookup_join(self, node: ph.LookupJoin) -> ops.Operator:
@@ -407,7 +405,6 @@ class Builder:
             lookup=not inner.covering,
             inner_width=inner.width,
             condition=self._condition(node, node.conditions),
-            volatile=any(map(is_volatile, node.conditions)),
             lock=inner.lock,
             locking=self._row_locking(inner),
         )

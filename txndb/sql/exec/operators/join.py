@@ -28,7 +28,6 @@ class HashJoin(Operator):
         "right_key",
         "right_width",
         "unread",
-        "volatile",
     )
 
     def __init__(
@@ -42,7 +41,6 @@ class HashJoin(Operator):
         left_width: int,
         right_width: int,
         condition: Condition | None,
-        volatile: bool,
     ) -> None:
         self.left = left
         self.right = right
@@ -54,7 +52,6 @@ class HashJoin(Operator):
         self.left_width = left_width
         self.right_width = right_width
         self.condition = condition
-        self.volatile = volatile
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:
@@ -100,7 +97,7 @@ class HashJoin(Operator):
         outer = self.kind in ("LEFT", "FULL")
         padding = (None,) * self.right_width
         right, matched, find = table.rows, table.matched, table.places.get
-        condition, volatile, p, env = self.condition, self.volatile, x.params, x.env
+        condition, p, env = self.condition, x.params, x.env
         out: Rows = []
         places: list[int] = []
         for place, (row, key) in enumerate(zip(batch, keys, strict=True)):
@@ -108,9 +105,7 @@ class HashJoin(Operator):
             found = False
             for i in find(key, ()) if key is not None else ():
                 joined = row + right[i]
-                if condition is None or (
-                    await x.call(condition, joined) if volatile else condition(joined, p, env)
-                ):
+                if condition is None or condition(joined, p, env):
                     out.append(joined)
                     found = True
                     if matched is not None:
@@ -257,7 +252,7 @@ class Table:
 class LoopJoin(Operator):
     """Every left row with every right row."""
 
-    __slots__ = ("condition", "kind", "left", "left_width", "right", "right_width", "volatile")
+    __slots__ = ("condition", "kind", "left", "left_width", "right", "right_width")
 
     def __init__(
         self,
@@ -268,7 +263,6 @@ class LoopJoin(Operator):
         left_width: int,
         right_width: int,
         condition: Condition | None,
-        volatile: bool,
     ) -> None:
         self.left = left
         self.right = right
@@ -276,7 +270,6 @@ class LoopJoin(Operator):
         self.left_width = left_width
         self.right_width = right_width
         self.condition = condition
-        self.volatile = volatile
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:
@@ -290,7 +283,7 @@ class LoopJoin(Operator):
                     for number, ref in enumerate((None, *right.refs)):
                         others = right.rows if ref is None else await hold.read(ref)
                         hits = None if matched is None else matched.setdefault(number, bytearray(len(others)))
-                        out = await self._join(x, row, others, hits)
+                        out = self._join(x, row, others, hits)
                         await x.give_way(len(others) + 1)
                         if out:
                             found = True
@@ -304,17 +297,15 @@ class LoopJoin(Operator):
                 if rest := _unmatched(others, matched.get(number, bytearray(len(others))), self.left_width):
                     yield rest
 
-    async def _join(self, x: ExecContext, row: Row, others: Rows, matched: bytearray | None) -> Rows:
+    def _join(self, x: ExecContext, row: Row, others: Rows, matched: bytearray | None) -> Rows:
         """Join one left row with some right rows, and mark those that match."""
-        condition, volatile, p, env = self.condition, self.volatile, x.params, x.env
+        condition, p, env = self.condition, x.params, x.env
         if condition is None and matched is None:
             return [row + other for other in others]
         out = []
         for i, other in enumerate(others):
             joined = row + other
-            if condition is None or (
-                await x.call(condition, joined) if volatile else condition(joined, p, env)
-            ):
+            if condition is None or condition(joined, p, env):
                 out.append(joined)
                 if matched is not None:
                     matched[i] = 1

@@ -391,7 +391,6 @@ class LookupJoin(Operator):
         "lookup",
         "point",
         "table",
-        "volatile",
     )
 
     def __init__(
@@ -406,7 +405,6 @@ class LookupJoin(Operator):
         lookup: bool,
         inner_width: int,
         condition: Callable[[Row, Sequence[Any], Any], bool] | None,
-        volatile: bool,
         lock: Lock,
         locking: ScanLocking | None,
     ) -> None:
@@ -421,13 +419,12 @@ class LookupJoin(Operator):
         self.lookup = lookup
         self.inner_width = inner_width
         self.condition = condition
-        self.volatile = volatile
         self.lock = lock
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         reading = x if self.locking is None else self.locking.context(x)
         padding = (None,) * self.inner_width
-        condition, volatile, p, env = self.condition, self.volatile, x.params, x.env
+        condition, p, env = self.condition, x.params, x.env
         matched = False
         async for batch in self.left.batches(x):
             async for candidates in (self._by_keys if self.point else self._by_spans)(reading, batch):
@@ -435,9 +432,7 @@ class LookupJoin(Operator):
                 for row, matches, is_last in candidates:
                     for inner in matches:
                         joined = row + inner
-                        if condition is None or (
-                            await x.call(condition, joined) if volatile else condition(joined, p, env)
-                        ):
+                        if condition is None or condition(joined, p, env):
                             out.append(joined)
                             matched = True
                     if is_last:

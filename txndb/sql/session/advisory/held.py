@@ -15,7 +15,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
-from txndb.errors import LockTimeoutError, SessionTimeoutError, sql_error
+from txndb.errors import LockTimeoutError, SessionTimeoutError, SqlError, sql_error
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.session.advisory.table import Holder, LockTable, SessionHost, SessionId, Tenure
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
@@ -143,11 +143,13 @@ class AdvisoryLocks:
                 return True
             self._let_go()
             return False
-        except BaseException:
-            table.give_back([(call.name, number)])
+        except BaseException as error:
+            leaving = table.give_back([(call.name, number)])
             if waits:
                 self._services.host.spawn(table.forget_wait(me), "advisory locks")
             self._let_go()
+            if isinstance(error, LockTimeoutError | SqlError):  # it is out of the queue when its client hears
+                await asyncio.shield(leaving)
             raise
 
     async def _wait(self, call: Call, holder: Holder, lock_wait_us: int) -> None:

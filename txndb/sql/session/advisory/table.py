@@ -2,7 +2,7 @@
 
 | row | holds |
 |---|---|
-| LOCKS + name | who holds the lock, and whether anybody waits for it |
+| LOCKS + name | who holds the lock, and who waits for it |
 | TENURES + node | until when the sessions of that node hold what they hold |
 | WAITS + session | the lock that it waits for |
 
@@ -14,6 +14,8 @@ Invariants:
 2. A tenure that somebody has found over stays so, whatever the clock of its node says, and whoever held a lock under it
    commits nothing above its end (`Tenure` is a `Validity`).
 3. Giving back takes out the taking that it is for, however late it comes.
+4. A lock without holders goes to the session that has waited longest. Others never wait for a session in the queue
+   that could not take the lock at once, so the queue causes no deadlock.
 """
 
 from __future__ import annotations
@@ -40,6 +42,7 @@ RENEW_S: Final = 3.0
 JOINING_LEFT_US: Final = 8_000_000
 """A tenure with less time left is renewed before it is used: nobody has renewed it while no lock was held."""
 TRY_AGAIN_S: Final = 0.5
+QUEUE_VERSION: Final = 4
 WAY_MAX: Final = 100
 """Locks looked at to find who waits for whom."""
 
@@ -86,6 +89,8 @@ class LockRow(msgspec.Struct, frozen=True, array_like=True):
 
     holders: tuple[Holder, ...] = ()
     wanted: bool = False
+    queue: tuple[Holder, ...] = ()
+    """The sessions that wait, the first first. Earlier releases ignore it, so it is kept from cluster version 4 on."""
 
 
 class TenureRow(msgspec.Struct, frozen=True, array_like=True):
@@ -233,19 +238,26 @@ class LockTable:
         async def take(txn: Txn) -> list[SessionId]:
             (data,) = await txn.get([key], Lock.EXCLUSIVE)
             row = LockRow() if data is None else _decode_lock(data)
-            others = [h for h in row.holders if h.session != me and not (holder.shared and h.shared)]
+            others = [
+                h for h in (*row.holders, *row.queue) if h.session != me and not (holder.shared and h.shared)
+            ]
             gone = await self._gone(txn, others)
-            in_the_way = [h.session for h in others if h not in gone]
             kept = tuple(h for h in row.holders if h not in gone)
+            queue = tuple(h for h in row.queue if h not in gone)
+            in_the_way = [h.session for h in kept or queue[:1] if h in others]
             if in_the_way and not waits:
                 return in_the_way
             if in_the_way:
-                if gone or not row.wanted:
-                    txn.put(key, _encode(LockRow(kept, wanted=True)))
+                if holder not in queue and self._kv.version_in_use >= QUEUE_VERSION:
+                    queue += (holder,)
+                if row != (waiting := LockRow(kept, True, queue)):
+                    txn.put(key, _encode(waiting))
                 if not waited:
                     txn.put(session_key(me), name)
             else:
-                txn.put(key, _encode(LockRow((*kept, holder), row.wanted)))
+                txn.put(
+                    key, _encode(LockRow((*kept, holder), row.wanted, tuple(h for h in queue if h != holder)))
+                )
                 if waited:
                     txn.delete(session_key(me))
             await txn.commit()
@@ -290,13 +302,16 @@ class LockTable:
             rows = await txn.get([LOCKS + name for name in names], Lock.EXCLUSIVE)
             for name, data in zip(names, rows, strict=True):
                 row = LockRow() if data is None else _decode_lock(data)
-                left = tuple(h for h in row.holders if not self._is_mine(h) or (name, h.number) not in taken)
-                if len(left) == len(row.holders):
+                left, queue = (
+                    tuple(h for h in some if not self._is_mine(h) or (name, h.number) not in taken)
+                    for some in (row.holders, row.queue)
+                )
+                if (left, queue) == (row.holders, row.queue):
                     continue
                 if row.wanted:
                     wanted.append(name)
-                if left:
-                    txn.put(LOCKS + name, _encode(LockRow(left)))
+                if left or queue:
+                    txn.put(LOCKS + name, _encode(LockRow(left, bool(queue), queue)))
                 else:
                     txn.delete(LOCKS + name)
             await txn.commit()

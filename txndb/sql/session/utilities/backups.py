@@ -84,6 +84,9 @@ async def run(session: Session, node: BackupStatement, _s: Source, params: Any, 
         session.context.info.copying = None
     for name, error in archive.faults.items():
         session.notice("WARNING", error.code, f'backup "{name}" cannot be used: {error.message}')
+    for name in archive.unfinished if node.verb != "BACKUP" else ():
+        hint = "It is still running, or it failed, or an earlier release wrote it and the manifest was lost."
+        session.notice("WARNING", "58P01", f'backup "{name}" has no manifest', hint)
     if node.verb != "BACKUP" and "details" not in dict(node.options):
         for cluster, some in groupby(found, key=lambda backup: backup.cluster):
             session.notice(
