@@ -10,6 +10,7 @@ Virtual time, no chance: what is done to the nodes and what clients say is in th
     heard a                     what NOTIFY has sent to it since it was asked last
     at n1 SELECT …              a statement in a session of its own
     isolate n2, rejoin n2       nobody reaches the node; everybody does again
+    datagrams                   from now on, frames are lost without breaking their connection
     clock n2 -10                its clock is set ten seconds back, and it does not know
     raise 1.5                   E is raised to so many seconds everywhere
     fill n2, clear n2           its disk has no room left; it has room again
@@ -33,6 +34,7 @@ from txndb.ranges.api import TransferLease
 from txndb.sim.clients import SimConnection
 from txndb.sim.machine.disk import FREE_BYTES
 from txndb.sim.machine.host import QueryResult, SimHost
+from txndb.sim.machine.network import NetworkOptions
 from txndb.sql.session.session import Session
 
 
@@ -97,6 +99,9 @@ class Story:
 
     def _do_rejoin(self, node: str) -> None:
         self._world.rejoin(self._machines[node].machine)
+
+    def _do_datagrams(self, _: str) -> None:
+        self._world.network.options = NetworkOptions(datagram=True)
 
     def _do_clock(self, node: str, seconds: str) -> None:
         self._machines[node].clock.jump(int(float(seconds) * 1e6))

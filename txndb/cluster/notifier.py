@@ -1,7 +1,7 @@
 """NOTIFY between nodes: what a session sends here reaches the listeners of every other node, once and in order.
 
-Each node numbers what it sends to all. Whoever finds a gap, or hears after a broken connection how far the numbers go,
-asks for what it lacks.
+Each node numbers what it sends to all. It repeats its last number every second and on a new connection. A node that
+finds a gap asks for what it lacks.
 
 Invariants:
 1. A node delivers what another one sent in the order of its numbers, each once.
@@ -23,7 +23,6 @@ from txndb.sql.session.notifications import SPOKEN_SINCE, Notification, Notifica
 
 KEPT_MAX: Final = 10_000
 KEPT_BYTES: Final = 16 * 1024 * 1024
-BEATS: Final = 3
 MESSAGE_TEXTS: Final = 100
 """In one message: it may be 800 KB."""
 
@@ -36,8 +35,6 @@ class Notifier:
         self._notifications = notifications
         notifications.broadcast = self._send
         self._number = 0
-        self._beats = 0
-        """How often it is still to be told how far the numbers go."""
         self._kept: deque[Notified] = deque()
         self._kept_bytes = 0
         self._heard: dict[NodeId, tuple[int, int]] = {}
@@ -48,7 +45,6 @@ class Notifier:
     def _send(self, database_id: int, sent: list[Notification]) -> None:
         if self._node.identity.version < SPOKEN_SINCE:
             return
-        self._beats = BEATS
         for start in range(0, len(sent), MESSAGE_TEXTS):
             self._number += 1
             texts = [
@@ -68,8 +64,7 @@ class Notifier:
     def on_time(self) -> None:
         """About once a second: a message may be lost though its connection lasts, the last one too."""
         self._asked.clear()
-        if self._beats:
-            self._beats -= 1
+        if self._number:
             for peer in self._node.live_peers:
                 self._node.send(peer, Notified(self._node.incarnation, self._number))
 
