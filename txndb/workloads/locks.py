@@ -65,17 +65,20 @@ class Locks:
         key = client.rng.choice(self.keys)
         lock, undone = client.rng.choice(_KINDS[key]).format(k=key), client.rng.random() < 0.5
 
-        async def increment() -> int:
-            if undone:
+        async def take() -> bool:
+            # A transaction that always queued behind nine others would outlast the simulator's short limits.
+            await client.statement(f"SET LOCAL lock_timeout = {client.rng.choice((100, 500, 5000))}")
+            if undone and _KINDS[key] is not _SESSION:
                 for sql in ("SAVEPOINT early", lock, "ROLLBACK TO SAVEPOINT early"):
                     await client.statement(sql)
-            if not await _take(client, lock):
-                return 0
-            return await _increment(client, key)
+            return await _take(client, lock)
+
+        async def increment() -> int:
+            return await _increment(client, key) if await take() else 0
 
         async def perform() -> int:
             try:
-                if _KINDS[key] is _SESSION and (await client.single(lock)).rows == [(False,)]:
+                if _KINDS[key] is _SESSION and not await client.transaction(take, READ_COMMITTED):
                     raise RefusedError("the lock is held")
                 number = await client.transaction(
                     increment_if_held if _KINDS[key] is _SESSION else increment, READ_COMMITTED
