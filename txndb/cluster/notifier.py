@@ -5,8 +5,8 @@ finds a gap asks for what it lacks.
 
 Invariants:
 1. A node delivers what another one sent in the order of its numbers, each once.
-2. Something is lost only to a node that could not be reached while `KEPT_MAX` messages or `KEPT_BYTES` followed it, and
-   to one that reaches this node for the first time.
+2. Something is lost only to a node that could not be reached while `KEPT_MAX` messages or `KEPT_BYTES` followed it, to
+   one that reaches this node for the first time, and when this node ends before it has reached the other.
 """
 
 from __future__ import annotations
@@ -79,8 +79,9 @@ class Notifier:
         incarnation, last = self._heard.get(sender, (0, 0))
         if item.incarnation < incarnation:
             return
-        if item.incarnation > incarnation:  # a first word: what was before is not for anybody here
-            last = item.number - bool(item.texts)
+        if item.incarnation > incarnation:
+            # A sender that has restarted began after this node did. Any other may have sent its past before that.
+            last = 0 if incarnation else item.number - bool(item.texts)
             self._heard[sender] = item.incarnation, last
             self._asked.pop(sender, None)
         if item.number <= last:

@@ -6,7 +6,7 @@ Invariants:
 1. Every read shows a batch whole or not at all. An acknowledged batch is there in the end, and a refused one never.
 2. A read with bounded staleness shows every batch that was acknowledged longer ago than its bound allows.
 3. A listener hears of a batch at most once, and only if it was committed. It does hear of an acknowledged batch if its
-   own process and the sender's have lived ever since.
+   own process and the sender's have lived ever since, and the sender's node was there when it began to listen.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from txndb.errors import OutcomeUnknownError, TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
+from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.host import SimHost
 from txndb.sim.options import WorldOptions
 from txndb.sim.trace import Trace
@@ -55,6 +56,7 @@ class Feed:
         self._trace = trace
         self._problem = problem
         self._loop = hosts[0].shared.loop
+        self._first_nodes: set[int] = set()
         self._batches = 0
         self._acknowledged: dict[int, _Acknowledged] = {}
         self._refused: set[int] = set()
@@ -68,6 +70,7 @@ class Feed:
         for host in self._hosts:
             connection = SimConnection(host, _TIMEOUT_US)
             await connection.open()
+            self._first_nodes.add(_node_id(host))
             self._listeners.append((connection, await connection.run(_listen)))
 
     async def copy(self, rng: Random) -> None:
@@ -78,7 +81,7 @@ class Feed:
         lines = [f"{part}\t{batch}\n" for part in range(ROWS)] + ["no number\n"] * (rng.random() < 0.15)
         if not host.ready:
             return
-        connection, boots = SimConnection(host, _TIMEOUT_US), host.boots
+        connection, boots, node = SimConnection(host, _TIMEOUT_US), host.boots, _node_id(host)
         try:
             await connection.open()
             if end != "alone":
@@ -88,7 +91,8 @@ class Feed:
                 lambda session: _copy(session, "".join(lines).encode(), rng.randrange(1, 30))
             )
             if end == "alone" or (await connection.execute(end)).tag == "COMMIT":
-                self._acknowledged[batch] = _Acknowledged(self._loop.now_us, host, boots, end != "alone")
+                notified = end != "alone" and node in self._first_nodes
+                self._acknowledged[batch] = _Acknowledged(self._loop.now_us, host, boots, notified)
                 self._trace.counts["copied"] += 1
             else:
                 self._refused.add(batch)
@@ -162,6 +166,10 @@ class Feed:
             {int(one.payload) for one in inbox} for listener, inbox in self._listeners if not listener.broken
         ]
         return [batch for batch in due if any(batch not in batches for batches in heard)]
+
+
+def _node_id(host: SimHost) -> int:
+    return cast(NodeBrain, host.brain).node.node
 
 
 async def _listen(session: Session) -> list[Any]:
