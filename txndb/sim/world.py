@@ -49,9 +49,9 @@ from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
 from txndb.sim.smallscale import scaled
 from txndb.sim.trace import Trace
+from txndb.sim.versions import version_ahead
 from txndb.sim.watchers.placement import misplaced
 from txndb.sim.watchers.promises import Promises
-from txndb.sim.watchers.versions import version_ahead
 from txndb.sql.exec.sequencecache import LEASES_VERSION
 from txndb.workloads import MAKERS, Workload
 from txndb.workloads.verdicts import judge
