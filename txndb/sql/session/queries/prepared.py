@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from txndb.errors import sql_error
+from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.planning.source import Source
 from txndb.sql.types.core import SqlType
@@ -13,7 +14,7 @@ from txndb.sql.types.core import SqlType
 class PreparedStatement:
     """A prepared statement: its text, syntax and what the client was told."""
 
-    __slots__ = ("columns", "made_us", "name", "param_oids", "param_types", "source", "text")
+    __slots__ = ("columns", "constrained", "made_us", "name", "param_oids", "param_types", "source", "text")
 
     def __init__(self, name: str, source: Source) -> None:
         self.name = name
@@ -23,6 +24,8 @@ class PreparedStatement:
         self.source = source
         self.param_types: tuple[SqlType, ...] = ()
         self.param_oids: tuple[int, ...] = ()
+        self.constrained: list[tuple[int, int, ast.TypeName]] = []
+        """Parameters that PREPARE has declared of a domain or a row type: their number, the type's id, its name."""
         self.columns: tuple[ColumnInfo, ...] | None = None
         """The result columns its client was told of; None if of none."""
 

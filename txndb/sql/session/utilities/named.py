@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import Any
+from typing import Any, cast
+
+from msgspec.structs import replace
 
 from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan.coerce import resolve_type_name
+from txndb.sql.plan.deparse import deparse
+from txndb.sql.plan.domains import find_domain
 from txndb.sql.plan.scope import Statement
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
@@ -17,6 +23,7 @@ from txndb.sql.session.queries import cursors
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
 from txndb.sql.session.settings import AUTHORIZATION
+from txndb.sql.types.core import ROW_TYPES, SqlType, type_owner
 
 
 async def prepare(
@@ -30,14 +37,24 @@ async def prepare(
         catalog = await used.noting_catalog()
         statement = Statement(catalog, context.info, session.services.virtual, [], context.env)
         given = tuple(resolve_type_name(statement, t) for t in node.types)
-    inner = Source(f"PREPARED {source.text}", node=node.statement)
-    inner.param_types = given
-    inner.kinds = tuple(t.oid for t in given)
-    inner.client_params = True
+        constrained = []
+        for number, (name, type_) in enumerate(zip(node.types, given, strict=True), 1):
+            domain = find_domain(statement, name.parts, name.pos)
+            if domain is not None or type_.oid >= ROW_TYPES:
+                constrained.append((number, type_owner(type_.oid) if domain is None else domain.id, name))
+    inner = _with_parameters(Source(f"PREPARED {source.text}", node=node.statement), given)
     made = await session.describe(PreparedStatement(node.name, inner))
+    made.constrained = constrained
     made.text = source.text
     session.prepared.by_statement[node.name] = made
     return Result("PREPARE")
+
+
+def _with_parameters(source: Source, types: tuple[SqlType, ...]) -> Source:
+    source.param_types = types
+    source.kinds = tuple(t.oid for t in types)
+    source.client_params = True
+    return source
 
 
 async def execute(
@@ -56,7 +73,27 @@ async def execute(
     plain = all(isinstance(arg, ast.Literal) for arg in node.args)
     async with nullcontext() if plain else session.context.looking(block):  # functions ask for rights
         values = session.context.constants(node.args if found.param_types else (), found.param_types)
+    if found.constrained:
+        await _test_domains(session, found, values, block)
     return await session.run_inner(found.source, values, block)
+
+
+async def _test_domains(
+    session: Session, prepared: PreparedStatement, values: Sequence[Any], block: Block | None
+) -> None:
+    """Fail if an argument of EXECUTE violates its domain. A query does it, because a CHECK may call functions."""
+    with reading(session.services, block) as used:
+        catalog = await used.noting_catalog()
+    tests = []
+    for number, type_id, declared in prepared.constrained:
+        stored = catalog.by_id(type_id)  # it may have been renamed since
+        if not isinstance(stored, TypeDesc | TableDesc | ViewDesc):
+            raise sql_error("42704", f'type "{declared.parts[-1]}" does not exist')
+        schema = cast(SchemaDesc, catalog.by_id(stored.schema_id))
+        name = replace(declared, parts=(schema.name, stored.name))
+        tests.append(f"{deparse(ast.Cast(ast.Param(number), name))} IS NULL")
+    query = _with_parameters(Source(f"SELECT {', '.join(tests)}"), prepared.param_types)
+    await session.run_inner(query, values, block)
 
 
 async def deallocate(session: Session, node: ast.Deallocate, _s: Source, _p: Any, _b: Any) -> Result:
