@@ -13,7 +13,7 @@ import pytest
 import txndb.client as driver
 from tests.conftest import free_port
 from tests.pgwire.serving import Serving, serving
-from txndb.client.dialogue import _COMMITS
+from txndb.client.protocol_session import _COMMITS
 from txndb.errors import RetryError
 
 

@@ -14,10 +14,10 @@ from txndb.cluster.policy import Policy
 from txndb.server.config import parse_locality
 from txndb.sim.broken import without
 from txndb.sim.clients import SimConnection
-from txndb.sim.machine.brain import NodeBrain, node_parts
 from txndb.sim.machine.host import Machinery, SimHost
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.machine.network import Network, NetworkOptions
+from txndb.sim.machine.process import NodeBrain, node_parts
 from txndb.sim.nemesis import both
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace

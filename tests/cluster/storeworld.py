@@ -16,7 +16,7 @@ from typing import Any, TypeVar, cast
 import msgspec
 
 from txndb.clock import Clock, TimeSource
-from txndb.cluster.body import IoExecutor, Rand, Transport
+from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.replicas.opening import reconcile_store
@@ -45,7 +45,7 @@ from txndb.ranges.replica import Replica
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, Applied, Effect, birth_batch
 from txndb.server.disk.memory import FREE_BYTES, MemoryDisk
 from txndb.sim.machine.loop import VirtualLoop
-from txndb.sql.exec.memory import MemoryScratch, Scratch
+from txndb.sql.executor.memory import MemoryScratch, Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine

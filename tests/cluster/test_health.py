@@ -3,7 +3,7 @@
 import pytest
 
 from tests.cluster.leaseworld import bury_worlds, leased
-from txndb.sql.session.statements import KINDS_MAX, Statements, for_log
+from txndb.sql.session.statement_stats import KINDS_MAX, Statements, for_log
 
 
 @pytest.fixture

@@ -17,11 +17,11 @@ from hypothesis import strategies as st
 
 from tests.fuzz.budget import budget
 from tests.sql.types.cases import Argument, Case, evaluate
+from txndb.sql.functions.aggregates import all_aggregates
+from txndb.sql.functions.operator_table import OPERATORS
+from txndb.sql.functions.registry import FUNCTIONS
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import type_by_oid
-from txndb.sql.types.functions.aggregates import all_aggregates
-from txndb.sql.types.functions.operatortable import OPERATORS
-from txndb.sql.types.functions.table import FUNCTIONS
 
 pytestmark = pytest.mark.fuzz
 

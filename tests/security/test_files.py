@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from txndb.client.protection import Protection
+from txndb.client.tls_options import Protection
 from txndb.server.access.certificates import Certificates
 from txndb.server.access.rules import Client, default_rules, parse_rules, read_rules
 from txndb.shell.prompt import _history

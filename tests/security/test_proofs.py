@@ -7,9 +7,9 @@ import pytest
 from txndb.client import OperationalError
 from txndb.client.passwords import Login
 from txndb.errors import ProtocolError, SqlError
-from txndb.server.access.brake import Brake
 from txndb.server.access.scram import Exchange
-from txndb.sql.catalog.rights.verifiers import Verifier
+from txndb.server.access.throttle import Brake
+from txndb.sql.catalog.acl.verifiers import Verifier
 
 VERIFIER = Verifier.of("sesame", b"salt", 1)
 

@@ -8,9 +8,9 @@ import threading
 import pytest
 
 from txndb.errors import StoreError
-from txndb.server.body import exception_handler
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.memory import MemoryDisk
+from txndb.server.environment import exception_handler
 
 
 def test_the_io_worker_keeps_order_and_passes_errors_on() -> None:

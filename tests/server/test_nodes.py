@@ -9,9 +9,9 @@ from click.testing import CliRunner
 
 import txndb
 from txndb.errors import CorruptionError, StoreError
-from txndb.server.body import ServerBody
 from txndb.server.disk.datadir import DataDir
 from txndb.server.embedded import NoPeers
+from txndb.server.environment import ServerBody
 from txndb.server.timesource import make_time_source
 from txndb.shell.cli import main
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated

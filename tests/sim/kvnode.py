@@ -17,8 +17,8 @@ from txndb.cluster.node import Node
 from txndb.encoding.keys import encode_int, encode_str, index_prefix, prefix_end
 from txndb.errors import RetryError, TxndbError
 from txndb.ids import Timestamp
-from txndb.sim.machine.brain import NodeBrain, open_node
 from txndb.sim.machine.host import Parts, SimBody, SqlSession
+from txndb.sim.machine.process import NodeBrain, open_node
 from txndb.txn.api import Lock, ReadView, Snapshot, Txn
 
 TABLES = {"accounts": 60, "ring": 61, "reg0": 62, "reg1": 63, "reg2": 64}

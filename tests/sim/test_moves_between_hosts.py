@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from txndb.cluster.members.whereabouts import WanderingNode
-from txndb.sim.machine.brain import NodeBrain
+from txndb.cluster.members.host_clock import WanderingNode
+from txndb.sim.machine.process import NodeBrain
 from txndb.sim.options import ELSEWHERE_US, MOVED, Fault
 from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World
@@ -43,6 +43,6 @@ def test_t1_a_node_that_moved_and_asks_nobody_is_found(monkeypatch: pytest.Monke
     async def ask_nobody(host: WanderingNode, join: list[str]) -> None:
         host.clock.placed = True
 
-    monkeypatch.setattr("txndb.cluster.members.whereabouts.find_out", ask_nobody)
-    monkeypatch.setattr("txndb.cluster.members.whereabouts.on_reached", lambda host: None)
+    monkeypatch.setattr("txndb.cluster.members.host_clock.find_out", ask_nobody)
+    monkeypatch.setattr("txndb.cluster.members.host_clock.on_reached", lambda host: None)
     assert "not ready: [1]" in _run()[1]  # the others contradict its clock

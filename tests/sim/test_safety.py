@@ -8,8 +8,8 @@ import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.ids import RangeId
-from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import NodeBrain
 from txndb.sim.safety import RaftWatch
 
 

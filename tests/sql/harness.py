@@ -12,11 +12,11 @@ from txndb.errors import TxndbError
 from txndb.sql import types
 from txndb.sql.catalog.leases import DirectLeases
 from txndb.sql.catalog.store import bootstrap_rows
-from txndb.sql.exec.program import program_compiler
+from txndb.sql.executor.scan_spec import program_compiler
 from txndb.sql.session.api import Result
-from txndb.sql.session.opening import open_session
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sql.startup import open_session
 from txndb.sql.types.core import type_by_oid
 
 T = TypeVar("T")

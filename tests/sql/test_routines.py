@@ -105,7 +105,7 @@ def test_recursion_goes_deep_and_ends() -> None:
 def test_a_scan_of_many_pages_does_not_see_what_its_function_writes(
     order: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("txndb.sql.exec.frozen.PAUSE_ROWS", 3)
+    monkeypatch.setattr("txndb.sql.executor.statement_snapshot.PAUSE_ROWS", 3)
 
     async def scenario() -> None:
         session = await Database().session()

@@ -7,7 +7,7 @@ import pytest
 
 from tests.sql.twosessions import clients
 from txndb.sql.catalog.descriptors import SequenceDesc
-from txndb.sql.exec.sequencecache import Counter
+from txndb.sql.executor.sequence_cache import Counter
 from txndb.testing.world import SimulatedCluster
 
 NEXT = "SELECT nextval('s')"

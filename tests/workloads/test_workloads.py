@@ -206,7 +206,7 @@ def test_an_index_that_keeps_an_equal_value_of_another_form_is_found(monkeypatch
     def equal(before: Sequence[Any], after: Sequence[Any], positions: Sequence[int]) -> bool:
         return all(before[p] == after[p] for p in positions)
 
-    monkeypatch.setattr("txndb.sql.exec.writer._untouched", equal)
+    monkeypatch.setattr("txndb.sql.executor.writer._untouched", equal)
     request = Request(workload="ddl", faults="none", nodes=3, seconds=2.0)
     assert "forms are" in run_seed(request, 1)[0].violation
 
@@ -215,7 +215,7 @@ def test_a_child_without_its_parent_is_found(monkeypatch: pytest.MonkeyPatch) ->
     async def unchecked(*_: object) -> None:
         return None
 
-    monkeypatch.setattr("txndb.sql.exec.aftermath.check_children", unchecked)
+    monkeypatch.setattr("txndb.sql.executor.constraint_queue.check_children", unchecked)
     request = Request(workload="ddl", faults="none", nodes=3, seconds=3.0)
     assert "children" in run_seed(request, 1)[0].violation
 

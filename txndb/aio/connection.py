@@ -11,8 +11,8 @@ from txndb.aio.cursor import Cursor
 from txndb.aio.waiting import Suspending
 from txndb.client.connection import ConnectionState
 from txndb.client.dial import APPLICATION_NAME
-from txndb.client.dialogue import Dialogue, read_arguments
 from txndb.client.placeholders import Parameters
+from txndb.client.protocol_session import Dialogue, read_arguments
 from txndb.client.waiting import Steps
 from txndb.client.wire import Answer, chunks_of
 from txndb.pgwire.backend import NotificationResponse

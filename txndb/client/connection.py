@@ -11,10 +11,10 @@ from typing import Self, TypeVar
 from txndb.client import errors
 from txndb.client.cursor import Cursor
 from txndb.client.dial import APPLICATION_NAME, Dialer
-from txndb.client.dialogue import Dialogue, Manner, read_arguments
 from txndb.client.errors import ProgrammingError
 from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters
+from txndb.client.protocol_session import Dialogue, Manner, read_arguments
 from txndb.client.waiting import BLOCKING, Steps, finish
 from txndb.client.wire import Answer, chunks_of
 from txndb.pgwire.backend import NotificationResponse

@@ -16,9 +16,9 @@ from contextlib import ExitStack
 from typing import Final, Protocol
 
 from txndb import silence
-from txndb.client.carrier import Carrier, negotiate
 from txndb.client.errors import Error, OperationalError, from_node, lost
 from txndb.client.target import Target
+from txndb.client.transport import Carrier, negotiate
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError

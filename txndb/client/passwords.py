@@ -90,7 +90,7 @@ class Login:
             raise ValueError(nonce)
         secret = self._password.encode()
         if not secret.isascii():
-            from txndb.sql.catalog.rights.verifiers import saslprep
+            from txndb.sql.catalog.acl.verifiers import saslprep
 
             secret = saslprep(self._password).encode()
         salted = hashlib.pbkdf2_hmac("sha256", secret, b64decode(salt), int(rounds))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from txndb.client import frames
+from txndb.client import dataframes
 from txndb.client.errors import InterfaceError, ProgrammingError
 from txndb.client.loading import Loaders, precision_and_scale
 from txndb.client.wire import Answer
@@ -160,10 +160,10 @@ class Results(Generic[C]):
         return [tuple([None if raw is None else raw.decode() for raw in row]) for row in self._take()]
 
     def _arrow_table(self) -> Any:
-        return frames.arrow_table(self._must_have_rows(), self._take, self._open().loaders)
+        return dataframes.arrow_table(self._must_have_rows(), self._take, self._open().loaders)
 
     def _data_frame(self) -> Any:
-        return frames.data_frame(self._must_have_rows(), self._take, self._open().loaders)
+        return dataframes.data_frame(self._must_have_rows(), self._take, self._open().loaders)
 
 
 def _describe(column: Column) -> tuple[str, int, None, int | None, int | None, int | None, None]:

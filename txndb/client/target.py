@@ -10,7 +10,7 @@ import msgspec
 
 from txndb.client.errors import InterfaceError
 from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, must_be_honoured
-from txndb.client.protection import Protection
+from txndb.client.tls_options import Protection
 
 DEFAULT_PORT: Final = 7432
 DEFAULT_USER: Final = "root"

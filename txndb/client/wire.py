@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from txndb import silence
-from txndb.client.carrier import Carrier
 from txndb.client.errors import (
     Error,
     InterfaceError,
@@ -28,6 +27,7 @@ from txndb.client.errors import (
     lost,
 )
 from txndb.client.passwords import Login
+from txndb.client.transport import Carrier
 from txndb.client.waiting import BLOCKING, Waiter, poll
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed

@@ -52,7 +52,7 @@ class Clock:
         """Most members' clocks contradict this one (`txndb.cluster.clocks.watch`)."""
         self.placed = True
         """False until a node that starts knows whether this is the clock of before
-        (`txndb.cluster.members.whereabouts`)."""
+        (`txndb.cluster.members.host_clock`)."""
         self._last = Timestamp(0)
 
     def now(self) -> Timestamp:

@@ -56,9 +56,9 @@ from txndb.errors import (
 from txndb.ids import NodeId, Timestamp, make_timestamp, physical_us
 from txndb.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import ANY_TIME_MAX, Age, CatalogLease, DirectLeases
+from txndb.sql.catalog.readset import Use, is_list
 from txndb.sql.catalog.snapshot import Catalog, touched
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, raise_version
-from txndb.sql.catalog.uses import Use, is_list
 from txndb.txn.api import Lock, ReadView, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
 from txndb.txn.recovery import gather

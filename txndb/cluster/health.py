@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from txndb.cluster.replicas.slumber import Slumber
+from txndb.cluster.replicas.quiescence import Slumber
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
 from txndb.ids import NodeId

@@ -34,7 +34,7 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
     settled_us: int | None = None
     """`settled_bound_us`; None where it was written before this was kept."""
     host_id: str | None = None
-    """The host whose clock it last read as a trusted one (`txndb.cluster.members.whereabouts`); None: not known."""
+    """The host whose clock it last read as a trusted one (`txndb.cluster.members.host_clock`); None: not known."""
     joining: bool = False
     """It has its id, but no member may have admitted it yet."""
     promised_version: int = 1

@@ -9,7 +9,7 @@ Invariants:
 2. A task of the node is owned by it: an error in one is fatal, or was foreseen; none is lost (`spawn`).
 
 It decides nothing itself: ranges decide in `txndb.ranges`, transactions in `txndb.txn`, background work in
-`txndb.cluster.housekeeping.upkeep`.
+`txndb.cluster.housekeeping.background`.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from typing import Any
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster import surveyor, tracer
-from txndb.cluster.body import Body
+from txndb.cluster import activity, tracer
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import BOUND_MAX_US, ClockBound
+from txndb.cluster.environment import Body
+from txndb.cluster.follower_reads import NearbyReads
 from txndb.cluster.health import Health
-from txndb.cluster.housekeeping.upkeep import Upkeep
+from txndb.cluster.housekeeping.background import Upkeep
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
-from txndb.cluster.members import claim, joining, version, whereabouts
+from txndb.cluster.members import claim, host_clock, joining, version
 from txndb.cluster.members.claim import must_be_alone
 from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import Membership, decommissioned
 from txndb.cluster.members.version import ClusterVersion
-from txndb.cluster.nearby import NearbyReads
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.policy import Policy, Stage
@@ -157,7 +157,7 @@ class Node:
                 raise decommissioned(identity.node)
             members = load_members(node.engine)
             await must_be_alone(body, identity, members)
-            await node._take_identity(whereabouts.with_host(identity, members), fresh=False)
+            await node._take_identity(host_clock.with_host(identity, members), fresh=False)
             node.store.load()
         return node
 
@@ -249,7 +249,7 @@ class Node:
         if not newborn and not newcomer:
             if join:
                 await joining.check_cluster(self, join)
-            await whereabouts.find_out(self, join)
+            await host_clock.find_out(self, join)
             if join:
                 self.spawn(joining.announce(self, join), "announce")
         self.placement.on_news()
@@ -519,7 +519,7 @@ class Node:
             if self._admitted and member.node not in (self.node, *self._refused) and member.address:
                 self.body.transport.set_address(member.node, member.address)
         self.engine.write(members_batch(self.membership.snapshot()))
-        whereabouts.on_reached(self)
+        host_clock.on_reached(self)
 
     def descriptors(self) -> list[RangeDescriptor]:
         return self.cache.descriptors()
@@ -566,7 +566,7 @@ class Node:
     def _on_members(self, sender: NodeId, item: Members) -> None:
         self.introduced[sender] = None
         self.membership.merge(item.members)
-        whereabouts.on_reached(self)  # also where nothing is new: the sender may have begun to serve
+        host_clock.on_reached(self)  # also where nothing is new: the sender may have begun to serve
 
     def _on_descriptors(self, sender: NodeId, item: Descriptors) -> None:
         for descriptor in item.descriptors:
@@ -597,7 +597,7 @@ class Node:
         self.live_peers[peer] = None
         self.placement.on_news()
         self.store.on_back(peer)
-        whereabouts.on_reached(self)
+        host_clock.on_reached(self)
         self.membership.tell(peer)
         if self._refused:  # after a recovery only this node may know of them
             self.send(peer, PolicyNews(self.policy))
@@ -644,11 +644,11 @@ class Node:
             )
         if method == questions.METHOD:
             return await self.questions.on_call(payload)
-        if method == whereabouts.METHOD:
-            return whereabouts.answer(self, payload)
+        if method == host_clock.METHOD:
+            return host_clock.answer(self, payload)
         if method == claim.METHOD:
             return claim.answer_claim(self.cluster_id, self.node, self.membership.members, payload)
-        if method == surveyor.METHOD:
+        if method == activity.METHOD:
             return self.sql.surveyor.on_call(payload)
         if method == tracer.METHOD:
             return self.sql.tracer.on_call(payload)

@@ -1,4 +1,4 @@
-"""Carries the questions about sequences' blocks between nodes (`txndb.sql.exec.sequencecache.Peers`)."""
+"""Carries the questions about sequences' blocks between nodes (`txndb.sql.executor.sequence_cache.Peers`)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from txndb.cluster.role import NodeRole
 from txndb.ids import NodeId
-from txndb.sql.exec.sequencecache import BlockQuestion, BlockUse, SequenceCache
+from txndb.sql.executor.sequence_cache import BlockQuestion, BlockUse, SequenceCache
 
 SUBJECT: Final = "sequence blocks"
 _ANSWER: Final[Any] = list[BlockUse | None]

@@ -4,32 +4,32 @@ from __future__ import annotations
 
 import asyncio
 
+from txndb.cluster.activity import Surveyor
 from txndb.cluster.catalogleases import NodeLeases
-from txndb.cluster.nearby import NearbyReads
+from txndb.cluster.follower_reads import NearbyReads
 from txndb.cluster.notifier import Notifier
 from txndb.cluster.placement.control import Control
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import InternalTables
 from txndb.cluster.role import NodeRole
 from txndb.cluster.sequencepeers import SequencePeers
-from txndb.cluster.surveyor import Surveyor
 from txndb.cluster.tracer import Tracer
 from txndb.cluster.wire.messages import SessionMessage
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import OutcomeUnknownError, RetryError, SnapshotTooOldError, UnavailableError
 from txndb.ids import NodeId
 from txndb.sql.backup.archive import Location
-from txndb.sql.catalog.pgcatalog import system_schemas
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
-from txndb.sql.exec.ddl.garbage import collect_garbage
-from txndb.sql.exec.memory import Budget
-from txndb.sql.exec.program import program_compiler
+from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.executor.memory import Budget
+from txndb.sql.executor.scan_spec import program_compiler
 from txndb.sql.session.cluster import RangeShape
 from txndb.sql.session.logins import Login, find_login
-from txndb.sql.session.opening import open_session
 from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
+from txndb.sql.startup import open_session
+from txndb.sql.system import system_schemas
 from txndb.txn.api import Lock, ProgramCompiler, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span

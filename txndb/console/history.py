@@ -9,7 +9,7 @@ from itertools import accumulate
 from typing import Final, NamedTuple
 
 from txndb.cluster.node import Node
-from txndb.sql.session.statements import BOUNDS_US
+from txndb.sql.session.statement_stats import BOUNDS_US
 
 SAMPLES: Final = 600
 

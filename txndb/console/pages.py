@@ -18,10 +18,10 @@ from txndb.errors import TxndbError
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, read_version
-from txndb.sql.exec.ddl.spans import key_text
-from txndb.sql.plan.explain import explain
+from txndb.sql.ddl.spans import key_text
+from txndb.sql.optimizer.explain import explain
 from txndb.sql.session.redaction import for_log
-from txndb.sql.session.statements import Tally
+from txndb.sql.session.statement_stats import Tally
 
 T = TypeVar("T")
 PAGES: Final = ("overview", "ranges", "sessions", "statements", "traces", "jobs", "logs")

@@ -22,11 +22,11 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from txndb.cluster.body import Receiver
+from txndb.cluster.environment import Receiver
 from txndb.errors import ShutdownError, UnavailableError
 from txndb.ids import NodeId
-from txndb.server.body import ServerBody, exception_handler
 from txndb.server.disk.datadir import DataDir
+from txndb.server.environment import ServerBody, exception_handler
 from txndb.server.main import new_event_loop
 from txndb.server.timesource import make_time_source
 

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from txndb.cluster.body import Transport
+from txndb.cluster.environment import Transport
 from txndb.cluster.members.joining import CHECK_TIMEOUT_US, JOIN_PAUSE_S
 from txndb.errors import TxndbError
 from txndb.server.config import ConfigError

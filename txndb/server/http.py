@@ -33,7 +33,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from txndb.console.markup import asset
 from txndb.console.pages import PAGES, Console, path_of
 from txndb.limits import HTTP_CONNECTIONS_MAX
-from txndb.server.access.gate import Gate
+from txndb.server.access.authenticator import Gate
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.web import WebLogin
 from txndb.server.config import is_loopback

@@ -35,10 +35,10 @@ import msgspec
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
-from txndb.server.body import LAST_LINES, ServerBody, end_process, exception_handler, stderr_event
 from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, lasting_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
+from txndb.server.environment import LAST_LINES, ServerBody, end_process, exception_handler, stderr_event
 from txndb.server.heap import give_back
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
@@ -46,7 +46,7 @@ from txndb.server.timesource import host_id, make_time_source
 
 if TYPE_CHECKING:
     from txndb.cluster.node import Node
-    from txndb.server.access.gate import Gate
+    from txndb.server.access.authenticator import Gate
     from txndb.server.access.setup import Access
     from txndb.server.http import HttpServer
     from txndb.server.pg.listener import PgServer

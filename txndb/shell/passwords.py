@@ -31,7 +31,7 @@ def _ask(what: str) -> str:
 
 def change_password(conn: Connection, role: str) -> None:
     """Of the role, or of the current one. Without a terminal the password is the next line of standard input."""
-    from txndb.sql.catalog.rights.verifiers import SALT_BYTES, Verifier
+    from txndb.sql.catalog.acl.verifiers import SALT_BYTES, Verifier
 
     password = _new_password()
     if not password:

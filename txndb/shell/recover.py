@@ -1,4 +1,4 @@
-"""The command `node recover`: what `txndb.cluster.salvage` finds and does, for people."""
+"""The command `node recover`: what `txndb.cluster.quorum_recovery` finds and does, for people."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txndb.ids import NodeId, physical_us
 from txndb.server.cli import fail
 
 if TYPE_CHECKING:
-    from txndb.cluster.salvage import Salvage
+    from txndb.cluster.quorum_recovery import Salvage
     from txndb.ranges.descriptor import RangeDescriptor
 
 _WARNING: Final = """\
@@ -65,10 +65,10 @@ def recover(data: Path, lost: list[int], chosen: list[int], yes: bool) -> None:
 
 
 async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> None:
-    from txndb.cluster.salvage import Salvage
-    from txndb.server.body import ServerBody
+    from txndb.cluster.quorum_recovery import Salvage
     from txndb.server.disk.datadir import DataDir
     from txndb.server.embedded import NoPeers
+    from txndb.server.environment import ServerBody
     from txndb.server.timesource import make_time_source
 
     if not (path / "engine").is_dir():

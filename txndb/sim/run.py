@@ -28,7 +28,7 @@ from txndb.sim.world import Report, ViolationError, World
 WALL_SECONDS_MAX: Final = 120
 SEEDS_PER_PROCESS: Final = 500
 """A new process costs as much as half a seed, and an old one is neither slower nor larger."""
-NODE_PARTS: Final = "txndb.sim.machine.brain:node_parts"
+NODE_PARTS: Final = "txndb.sim.machine.process:node_parts"
 
 
 class Request(msgspec.Struct, frozen=True):

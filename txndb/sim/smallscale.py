@@ -11,9 +11,9 @@ from typing import Final
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import leaseholder, locks
 from txndb.sim.broken.variants import Variant
-from txndb.sql.exec.ddl import backfill
+from txndb.sql.commands import concurrent_index
+from txndb.sql.ddl import backfill
 from txndb.sql.session.advisory import table as advisory
-from txndb.sql.session.utilities import building
 from txndb.txn import commit
 
 SMALL: Final = (
@@ -22,7 +22,7 @@ SMALL: Final = (
     Variant(leaseholder, "RUN_MIN", 2),
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
-    Variant(building, "STEP_ROWS", 2),
+    Variant(concurrent_index, "STEP_ROWS", 2),
     Variant(advisory, "TENURE_US", advisory.TENURE_US // 3),
     Variant(advisory, "JOINING_LEFT_US", advisory.JOINING_LEFT_US // 3),
     Variant(advisory, "RENEW_S", advisory.RENEW_S / 3),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import NodeBrain
 
 
 def version_ahead(hosts: Sequence[SimHost]) -> str:

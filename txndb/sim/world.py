@@ -35,10 +35,10 @@ from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError,
 from txndb.limits import REPLICATION_FACTOR
 from txndb.sim.broken import without
 from txndb.sim.clients import Client, ClientOptions, ConnectionLostError, GaveUpError, Manners
-from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.host import Brain, Machinery, Parts, SimHost
 from txndb.sim.machine.loop import Incarnation, ProcessEnded, VirtualLoop, stack_of
 from txndb.sim.machine.network import Network
+from txndb.sim.machine.process import NodeBrain
 from txndb.sim.nemesis import Nemesis
 from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.churn import Churn
@@ -52,7 +52,7 @@ from txndb.sim.trace import Trace
 from txndb.sim.versions import version_ahead
 from txndb.sim.watchers.placement import misplaced
 from txndb.sim.watchers.promises import Promises
-from txndb.sql.exec.sequencecache import LEASES_VERSION
+from txndb.sql.executor.sequence_cache import LEASES_VERSION
 from txndb.workloads import MAKERS, Workload
 from txndb.workloads.verdicts import judge
 

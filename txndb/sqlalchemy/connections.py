@@ -13,8 +13,8 @@ from sqlalchemy.util import await_
 
 from txndb import aio
 from txndb.client import Connection, Cursor
-from txndb.client.dialogue import Dialogue
 from txndb.client.placeholders import Parameters
+from txndb.client.protocol_session import Dialogue
 from txndb.client.results import Row
 from txndb.client.waiting import BLOCKING, Steps, finish
 

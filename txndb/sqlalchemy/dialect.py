@@ -17,7 +17,7 @@ from sqlalchemy.util import await_
 import txndb
 from txndb.aio.waiting import Suspending
 from txndb.client.dial import Dialer, dialer_for
-from txndb.client.dialogue import Dialogue, read_arguments
+from txndb.client.protocol_session import Dialogue, read_arguments
 from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.sqlalchemy.columntypes import COLUMN_TYPES

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 from sqlalchemy.engine import URL
 
-from txndb.client.protection import Protection
+from txndb.client.tls_options import Protection
 
 _OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", *Protection.__struct_fields__)
 

@@ -29,18 +29,18 @@ from typing import Final, Self
 
 from txndb.client.connection import Connection
 from txndb.client.dial import APPLICATION_NAME
-from txndb.client.dialogue import Dialogue, Manner
 from txndb.client.errors import OperationalError, lost
+from txndb.client.protocol_session import Dialogue, Manner
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
 from txndb.server.pg.listener import PgServer
-from txndb.sim.machine.brain import NodeBrain, node_parts
 from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.host import Machinery, SimHost
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.machine.network import Link as NetworkLink
 from txndb.sim.machine.network import Network, NetworkOptions
+from txndb.sim.machine.process import NodeBrain, node_parts
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
 from txndb.testing.link import Link, SimulatedWire

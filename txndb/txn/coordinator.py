@@ -40,7 +40,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, tie_of, with_their_ties
 from txndb.storage.history import Period
 from txndb.storage.mvcc import Digester
-from txndb.txn import passing
+from txndb.txn import optimistic_scan
 from txndb.txn.api import Claim, KeyValue, Lock, LockMark, Validity
 from txndb.txn.commit import Commit
 from txndb.txn.gateway import Gateway, must_be_bounded
@@ -285,7 +285,7 @@ class Transaction(Reads):
         self.patient = False
         self.asking = 0
         self.newest_locked = Timestamp(0)
-        self.passed: list[passing.PassedPage] = []
+        self.passed: list[optimistic_scan.PassedPage] = []
         self._is_replay = age is not None
         self._requests = 0
         self._shared: Locks = {}
@@ -746,7 +746,7 @@ class Transaction(Reads):
     def _may_pass(self) -> bool:
         if self._is_replay or self.patient or self._gateway.version_in_use < 3:
             return False
-        return len(self.passed) < passing.PAGES_MAX
+        return len(self.passed) < optimistic_scan.PAGES_MAX
 
     def _remember_page(
         self, descriptor: RangeDescriptor, page: api.Rows, covered: KeyValue, request: api.Scan
@@ -760,7 +760,7 @@ class Transaction(Reads):
             self._note([covered], SHARED)
             return
         self.passed.append(
-            passing.PassedPage(*covered, request.program, frozenset(key for key, _ in page.rows))
+            optimistic_scan.PassedPage(*covered, request.program, frozenset(key for key, _ in page.rows))
         )
         if page.rows:
             self._remember(descriptor, page.token, [(key, None) for key, _ in page.rows])
@@ -770,7 +770,7 @@ class Transaction(Reads):
     async def validate_passed(self, at: Timestamp) -> None:
         """Raise `RetryError` if a page that was passed has another row to choose at this time."""
         for page in self.passed:
-            if not await passing.is_unchanged(self._sender, self.attempt, page, at):
+            if not await optimistic_scan.is_unchanged(self._sender, self.attempt, page, at):
                 raise self.dead("another transaction wrote a row that it would have chosen", page.start)
 
     def may_digest(self, start: bytes, end: bytes) -> bool:

@@ -13,7 +13,7 @@ from txndb.limits import NodeLimits
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import ProgramCompiler
-from txndb.txn.passing import PassedPage
+from txndb.txn.optimistic_scan import PassedPage
 from txndb.txn.routing import Sender
 
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
-from txndb.cluster.body import Body
 from txndb.cluster.clocks.watch import answer
+from txndb.cluster.environment import Body
 from txndb.errors import TxndbError
 from txndb.ids import NodeId, physical_us
 from txndb.sim.machine.clocks import EPOCH_US

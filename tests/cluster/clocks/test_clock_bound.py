@@ -16,9 +16,9 @@ from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId
-from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.clocks import SimClock
 from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import NodeBrain
 from txndb.sim.seeds import derive
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine

@@ -9,12 +9,12 @@ from tests.cluster.leaseworld import LeaseWorld
 from txndb.encoding.keys import KEY_MAX, META, META_END
 from txndb.errors import OutcomeUnknownError, SqlError
 from txndb.ids import RangeId
-from txndb.sim.machine.brain import NodeBrain
+from txndb.sim.machine.process import NodeBrain
 from txndb.txn.routing import encode_descriptor, meta_key
 
 
 def _split_at(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.Growth._bytes_max", lambda self, state: size)
+    monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.Growth._bytes_max", lambda self, state: size)
 
 
 def test_a_range_that_grows_is_split_by_size(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,7 +102,7 @@ def test_a_full_node_gets_company_in_pieces_that_a_snapshot_can_carry(
     _fill(world, 400)  # in one range
     world.restart(1)  # which forgets how much was written
     _split_at(monkeypatch, 40_000)
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.SNAPSHOT_BYTES_MAX", 100_000)
+    monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.SNAPSHOT_BYTES_MAX", 100_000)
     world.join(2)
     world.wait(10.0)
     assert world.at(2, "UPDATE t SET v = 'new' WHERE k = 399 RETURNING k") == [(399,)]
@@ -118,7 +118,7 @@ def test_a_range_that_no_snapshot_can_carry_goes_on_alone_until_it_is_lighter(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     _split_at(monkeypatch, 40_000)
-    monkeypatch.setattr("txndb.cluster.housekeeping.growth.SNAPSHOT_BYTES_MAX", 100_000)
+    monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.SNAPSHOT_BYTES_MAX", 100_000)
     world = LeaseWorld(started=1, speaks=2)
     connection = world.connect(1)
     world.execute(connection, "CREATE TABLE t (k int PRIMARY KEY, v text)", "INSERT INTO t VALUES (1, '')")

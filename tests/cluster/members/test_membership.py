@@ -14,8 +14,8 @@ from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
 from txndb.errors import OutcomeUnknownError, StoreError, UnavailableError
 from txndb.ids import NodeId
-from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import NodeBrain
 
 
 def test_a_node_that_comes_back_elsewhere_is_known_before_its_row_is_written() -> None:

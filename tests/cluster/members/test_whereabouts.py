@@ -10,12 +10,12 @@ import pytest
 from tests.cluster.clocks.test_clock_bound import AutoClock, join_request
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.identity import Identity, load_identity, save_identity
-from txndb.cluster.members.whereabouts import METHOD
+from txndb.cluster.members.host_clock import METHOD
 from txndb.cluster.node import Node
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId
-from txndb.sim.machine.brain import NodeBrain, open_node
 from txndb.sim.machine.host import Parts, SimBody
+from txndb.sim.machine.process import NodeBrain, open_node
 
 UNSYNCHRONISED_US = 1 << 62
 

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tests.cluster.placement.placeworld import ROWS, PlaceWorld
-from txndb.cluster.placement.choice import View, choose_change, choose_leader
+from txndb.cluster.placement.allocator import View, choose_change, choose_leader
 from txndb.cluster.policy import Zone
 from txndb.ranges import api
 from txndb.ranges.meter import Meter
@@ -32,7 +32,7 @@ def test_a_range_outlives_a_site():
 
 
 def test_a_busy_range_splits_where_its_load_halves_and_merges_when_it_is_over(monkeypatch):
-    monkeypatch.setattr("txndb.cluster.placement.cutter.SAMPLING_S", 2.0)
+    monkeypatch.setattr("txndb.cluster.placement.load_splits.SAMPLING_S", 2.0)
     world, rng = PlaceWorld(range_split_load=50, range_merge_after=2_000_000), Random(1)
     world.until(
         lambda: world.sql(f"SELECT v FROM t WHERE k = {rng.randrange(60, ROWS)}") and world.ranges()[1:],

@@ -4,7 +4,7 @@ import pytest
 
 from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.placement.merger import Merger
+from txndb.cluster.placement.merge_queue import Merger
 from txndb.encoding.keys import META, META_END
 from txndb.ranges import api
 from txndb.ranges.leaseholder import NEWEST

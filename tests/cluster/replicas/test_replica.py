@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.storeworld import FIRST, ME, StoreWorld, alone, descriptor
 from tests.ranges.lockscript import make_txn
 from txndb.cluster.housekeeping.garbage import Collector
-from txndb.cluster.housekeeping.growth import Growth
+from txndb.cluster.housekeeping.split_queue import Growth
 from txndb.cluster.options import NodeOptions
 from txndb.encoding.keys import CLUSTER, META
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp, Token

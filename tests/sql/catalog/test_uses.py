@@ -15,10 +15,10 @@ from txndb.sql.catalog.descriptors import (
     decode_descriptor,
     encode_descriptor,
 )
-from txndb.sql.catalog.pgcatalog import system_schemas
+from txndb.sql.catalog.readset import SHARED_OBJECTS, Use, named, relations_of
 from txndb.sql.catalog.snapshot import Catalog, touched
-from txndb.sql.catalog.uses import SHARED_OBJECTS, Use, named, relations_of
-from txndb.sql.exec.sequences import sequence_functions
+from txndb.sql.executor.sequences import sequence_functions
+from txndb.sql.system import system_schemas
 
 HERE = (DEFAULTDB_ID, PUBLIC_SCHEMA_ID)
 LIST = relations_of(DEFAULTDB_ID)

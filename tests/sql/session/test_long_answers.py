@@ -11,7 +11,7 @@ import pytest
 from tests.sql.fakekv import FakeSnapshot, FakeTxn
 from tests.sql.harness import Database, rows, run_async
 from txndb.errors import QueryCanceledError, RetryError, SqlError
-from txndb.sql.session import answers
+from txndb.sql.session import streaming
 from txndb.sql.session.api import Result
 from txndb.sql.session.session import Session
 
@@ -22,7 +22,7 @@ COUNT = 1000
 @pytest.fixture(autouse=True)
 def _little(monkeypatch: pytest.MonkeyPatch) -> None:
     """A batch of rows is a long answer."""
-    monkeypatch.setattr(answers, "GATHERED_BYTES", 1000)
+    monkeypatch.setattr(streaming, "GATHERED_BYTES", 1000)
 
 
 async def _session() -> tuple[Database, Session]:

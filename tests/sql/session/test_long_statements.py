@@ -13,13 +13,13 @@ from tests.sql.harness import Database, error_of, rows, run_async
 from txndb import limits
 from txndb.encoding import generated
 from txndb.errors import QueryCanceledError, TxndbError
-from txndb.sql.exec.codegen import Codegen
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.scope import Statement
+from txndb.sql.executor.codegen import Codegen
+from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.tokens import check_length
-from txndb.sql.plan.bind_expr import ExprBinder
 from txndb.sql.plan.physical import Plan
-from txndb.sql.plan.planner import plan_statement
-from txndb.sql.plan.scope import Statement
 from txndb.sql.session.services import PLANS_TEXT_MAX, Cache
 from txndb.sql.session.session import Session
 

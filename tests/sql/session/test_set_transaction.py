@@ -9,8 +9,8 @@ import pytest
 from tests.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.errors import SqlError
 from txndb.sql.catalog.leases import CatalogLease
-from txndb.sql.session.opening import open_session
 from txndb.sql.session.session import Session
+from txndb.sql.startup import open_session
 from txndb.txn.api import ReadView
 
 READ_WRITE = "SET TRANSACTION READ WRITE"

@@ -22,6 +22,7 @@ from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 from txndb.errors import SqlError
+from txndb.sql.functions import resolve_aggregate, resolve_function, resolve_operator
 from txndb.sql.types import (
     RUNTIME,
     EvalContext,
@@ -32,9 +33,6 @@ from txndb.sql.types import (
     format_type,
     lookup_type,
     parse_text,
-    resolve_aggregate,
-    resolve_function,
-    resolve_operator,
 )
 from txndb.sql.types.core import UNKNOWN
 from txndb.sql.types.zones import zone_by_name

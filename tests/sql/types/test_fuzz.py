@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from tests.fuzz.budget import budget
 from txndb.errors import SqlError
-from txndb.sql.types import find_cast, format_text, lookup_type, parse_text, resolve_function
+from txndb.sql.functions import resolve_function
+from txndb.sql.types import find_cast, format_text, lookup_type, parse_text
 from txndb.sql.types.core import INTERVAL, UNKNOWN
 from txndb.sql.types.datetime.interval import fields_typmod
 from txndb.sql.types.regexes import regex_match

@@ -12,8 +12,8 @@ from random import Random
 import pytest
 
 from txndb.errors import SqlError
-from txndb.sql.types.functions import arrays
-from txndb.sql.types.functions import rare as rarefunctions
+from txndb.sql.functions import arrays
+from txndb.sql.functions import rare as rarefunctions
 from txndb.sql.types.numeric import decimals, longmath, numericmath
 from txndb.sql.types.numeric.templates import number_to_char
 from txndb.sql.types.text import strings

@@ -8,19 +8,15 @@ import pytest
 
 from tests.sql.types.cases import context, from_source
 from txndb.errors import SqlError
-from txndb.sql.types import (
+from txndb.sql.functions import (
     FunctionRow,
     common_type,
-    find_cast,
-    format_type,
     is_aggregate,
-    lookup_type,
-    parse_text,
     resolve_aggregate,
     resolve_function,
     resolve_operator,
-    text_formatter,
 )
+from txndb.sql.types import find_cast, format_type, lookup_type, parse_text, text_formatter
 from txndb.sql.types.core import (
     BOOL,
     BPCHAR,

@@ -34,8 +34,8 @@ from typing import Any, Protocol
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster.body import Body
 from txndb.cluster.clocks.watch import compare
+from txndb.cluster.environment import Body
 from txndb.cluster.identity import Identity
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member

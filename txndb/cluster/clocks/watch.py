@@ -15,7 +15,7 @@ Invariants:
 1. While all members keep E nobody is fenced, whatever the delays.
 2. One answer of each member counts, of this round only, whatever addresses it has or had.
 
-It does not measure E or correct a clock. Driven by `txndb.cluster.housekeeping.upkeep`.
+It does not measure E or correct a clock. Driven by `txndb.cluster.housekeeping.background`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from collections.abc import Sequence
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster.body import Body
+from txndb.cluster.environment import Body
 from txndb.cluster.wire.messages import Member
 from txndb.errors import TxndbError
 from txndb.ids import NodeId

@@ -26,7 +26,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, Verdict
-from txndb.sql.backup.holds import Hold, read_holds
+from txndb.sql.backup.protected_timestamps import Hold, read_holds
 
 PAUSE_S: Final = 0.05
 """Between two pieces."""

@@ -18,7 +18,7 @@ import asyncio
 
 import msgspec
 
-from txndb.cluster.body import Body
+from txndb.cluster.environment import Body
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import DamagedError, StoreError, TxndbError

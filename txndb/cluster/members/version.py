@@ -26,7 +26,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.cluster.body import Body
+from txndb.cluster.environment import Body
 from txndb.cluster.identity import SPOKEN, Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.cluster.nearby import NearbyReads
+from txndb.cluster.follower_reads import NearbyReads
 from txndb.cluster.placement.keeper import must_be_upgraded
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import shape_of

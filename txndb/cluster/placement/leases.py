@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from txndb.cluster.placement.choice import View, choose_leader, views_of
+from txndb.cluster.placement.allocator import View, choose_leader, views_of
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from txndb.cluster.placement.cutter import Cutter
-from txndb.cluster.placement.departures import Departures
+from txndb.cluster.placement.decommission import Departures
 from txndb.cluster.placement.inventory import SUBJECT, Inventory, Work, held_of
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.leases import spread_leases
-from txndb.cluster.placement.merger import Merger
-from txndb.cluster.placement.mover import Mover, describe
-from txndb.cluster.placement.roster import Roster
+from txndb.cluster.placement.load_splits import Cutter
+from txndb.cluster.placement.merge_queue import Merger
+from txndb.cluster.placement.replicate_queue import Mover, describe
+from txndb.cluster.placement.store_pool import Roster
 from txndb.cluster.replicas.consistency import Consistency
+from txndb.cluster.replicas.quiescence import Slumber
 from txndb.cluster.replicas.receiving import SnapshotReceiver
+from txndb.cluster.replicas.replica_gc import Strays
 from txndb.cluster.replicas.sending import SnapshotSender
-from txndb.cluster.replicas.slumber import Slumber
-from txndb.cluster.replicas.strays import Strays
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import PolicyNews, Report
 from txndb.ids import NodeId

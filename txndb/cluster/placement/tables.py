@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from txndb.cluster.placement.choice import View, views_of
+from txndb.cluster.placement.allocator import View, views_of
 from txndb.cluster.placement.inventory import Held, Inventory, ranges_of, take_stock
-from txndb.cluster.placement.roster import Roster
+from txndb.cluster.placement.store_pool import Roster
 from txndb.cluster.placement.values import ZONE_OPTIONS
 from txndb.cluster.policy import Policy, Stage
 from txndb.cluster.role import NodeRole
@@ -17,7 +17,7 @@ from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
-from txndb.sql.exec.ddl.spans import key_text
+from txndb.sql.ddl.spans import key_text
 from txndb.sql.session.cluster import RangeShape
 from txndb.sql.session.planning.asof import EPOCH_2000_US
 from txndb.sql.types.core import lookup_type

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.cluster.body import Body
+from txndb.cluster.environment import Body
 from txndb.errors import CorruptionError
 from txndb.ids import RangeId
 from txndb.limits import LOG_RESERVE_BYTES, LOG_SEGMENT_BYTES

@@ -11,10 +11,10 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
+from txndb.cluster.replicas.replica_gc import Strays
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, IncomingSnapshot, SnapshotHeader, read_header
 from txndb.cluster.replicas.store import Slot
-from txndb.cluster.replicas.strays import Strays
 from txndb.cluster.wire.envelopes import Chain
 from txndb.storage.engine import WriteBatch
 

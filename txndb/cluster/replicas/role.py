@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from txndb.cluster.body import Body
+from txndb.cluster.environment import Body
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.policy import Policy
 from txndb.cluster.replicas.store import Store

@@ -23,7 +23,7 @@ from itertools import pairwise
 from typing import Any, Final, Protocol
 
 from txndb.clock import Clock
-from txndb.cluster.body import Body
+from txndb.cluster.environment import Body
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.replicas.snapshots import IncomingSnapshot

@@ -11,7 +11,7 @@ import asyncio
 from typing import Any
 
 from txndb.clock import TimeSource
-from txndb.cluster.body import Transport
+from txndb.cluster.environment import Transport
 from txndb.cluster.wire.messages import KvRequest, KvResponse, encode_frame
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId

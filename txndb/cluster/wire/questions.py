@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
-from txndb.cluster.body import Body
+from txndb.cluster.environment import Body
 from txndb.cluster.wire.messages import Member
 from txndb.errors import ProtocolError, TxndbError, UnavailableError
 from txndb.ids import NodeId

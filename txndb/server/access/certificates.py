@@ -9,7 +9,7 @@ from typing import Final
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from txndb.server.access.watched import Watched
+from txndb.server.access.reloading import Watched
 from txndb.tls.authority import new_authority, new_node
 from txndb.tls.files import Identity, as_pem, end_point, read_certificates
 from txndb.tls.text import FileError, as_text, read_bytes

@@ -13,7 +13,7 @@ from base64 import b64decode, b64encode
 from typing import Final
 
 from txndb.errors import ProtocolError, sql_error
-from txndb.sql.catalog.rights.verifiers import Verifier
+from txndb.sql.catalog.acl.verifiers import Verifier
 
 _PLAIN: Final = b"SCRAM-SHA-256"
 _BOUND: Final = b"SCRAM-SHA-256-PLUS"

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from txndb.errors import TxndbError
-from txndb.server.access.gate import Gate
+from txndb.server.access.authenticator import Gate
+from txndb.server.access.reloading import Watched
 from txndb.server.access.rules import default_rules, read_rules
-from txndb.server.access.watched import Watched
 from txndb.server.config import ServerConfig
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from txndb.errors import TxndbError, sql_error
-from txndb.server.access.gate import Gate
+from txndb.server.access.authenticator import Gate
 from txndb.server.access.rules import Client
 from txndb.server.logs import Seldom
 from txndb.tls.tunnel import Tunnel

@@ -10,7 +10,7 @@ import os
 import tempfile
 from typing import Final
 
-from txndb.cluster.body import IoExecutor
+from txndb.cluster.environment import IoExecutor
 from txndb.errors import DiskFullError
 from txndb.limits import LOG_ROOM_BYTES_MIN
 

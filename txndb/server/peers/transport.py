@@ -26,7 +26,7 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-from txndb.cluster.body import Receiver
+from txndb.cluster.environment import Receiver
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import ProtocolError, UnavailableError
 from txndb.ids import NodeId

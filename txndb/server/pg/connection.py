@@ -51,7 +51,7 @@ from txndb.server.pg.startup import (
     tune_socket,
 )
 from txndb.server.pg.stream import GoneError, PgStream
-from txndb.sql.exec.sizes import rows_bytes
+from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.session.api import Notice
 
 OUT_BYTES_FLUSH: Final = 64 * 1024

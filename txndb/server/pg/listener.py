@@ -24,7 +24,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from txndb.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
-from txndb.server.access.gate import Gate
+from txndb.server.access.authenticator import Gate
 from txndb.server.access.rules import default_rules
 from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.contract import NewSession, TypeIO

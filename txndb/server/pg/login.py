@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from txndb.errors import ProtocolError, TxndbError
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
-from txndb.server.access.gate import Gate
+from txndb.server.access.authenticator import Gate
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.rules import Client
 from txndb.server.access.scram import Exchange

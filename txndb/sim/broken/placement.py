@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from txndb.cluster.placement import choice, mover
-from txndb.cluster.placement.merger import Merger
+from txndb.cluster.placement import allocator, replicate_queue
+from txndb.cluster.placement.merge_queue import Merger
+from txndb.cluster.replicas.replica_gc import Strays
 from txndb.cluster.replicas.snapshots import OutgoingSnapshot, Pairs
-from txndb.cluster.replicas.strays import Strays
 from txndb.ids import ReplicaId
 from txndb.raft import quorum
 from txndb.raft.core import Raft
@@ -55,12 +55,12 @@ def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to:
     _view(self, resumed, replica, to)
 
 
-def _remove_first(voters: Sequence[choice.View], *rest: Any, balance: bool) -> choice.Change | None:
+def _remove_first(voters: Sequence[allocator.View], *rest: Any, balance: bool) -> allocator.Change | None:
     """G10: a dead voter goes before another is there."""
     for one in voters:
         if one.dead:
-            return choice.Change(choice.Reason.REPAIR, choice.NOBODY, one.node)
-    return choice.choose_change(voters, *rest, balance=balance)
+            return allocator.Change(allocator.Reason.REPAIR, allocator.NOBODY, one.node)
+    return allocator.choose_change(voters, *rest, balance=balance)
 
 
 async def _stay_frozen(self: Merger, replica: Any, holder: Any) -> None:
@@ -73,7 +73,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "G4": [Variant(Raft, "may_promote", lambda self, learner: True)],
     "G5": [Variant(Strays, "_is_out", _silence_is_proof)],
     "G8": [Variant(OutgoingSnapshot, "__init__", _of_many_views)],
-    "G10": [Variant(mover, "choose_change", _remove_first)],
+    "G10": [Variant(replicate_queue, "choose_change", _remove_first)],
     "G14": [Variant(Merger, "_thaw", _stay_frozen)],
     "G15": [Variant(stale, "settled_ts", lambda state, start, end: state.closed_ts)],
 }

@@ -10,13 +10,13 @@ from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import sequence_key
-from txndb.sql.exec import references
-from txndb.sql.exec.context import ExecContext
-from txndb.sql.exec.ddl import alter, backfill
-from txndb.sql.exec.ddl.context import DdlContext
-from txndb.sql.exec.operators.claims import Claims
-from txndb.sql.exec.sequencecache import Counter, SequenceCache
-from txndb.sql.exec.table import Row, TableCodec
+from txndb.sql.ddl import alter, backfill
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.executor import foreign_keys
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.lock_rows import Claims
+from txndb.sql.executor.sequence_cache import Counter, SequenceCache
+from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
@@ -71,7 +71,7 @@ async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "_run_in", _run_in_any_attempt)],
     "K8": [Variant(Claims, "_look", _reading_all_unlocked)],
-    "K8-parent": [Variant(references, "_read_missing", _absent_unlocked)],
+    "K8-parent": [Variant(foreign_keys, "_read_missing", _absent_unlocked)],
     "sequence-kept": [Variant(SequenceCache, "_ask", lambda self, node, question: asyncio.sleep(0, [None]))],
     "D7": [Variant(module, "each_row", _each_row_unlocked) for module in (backfill, alter)],
     "sequence-unlocked": [Variant(SequenceCache, "_locked", _counter_unlocked)],

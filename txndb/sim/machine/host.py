@@ -1,7 +1,7 @@
 """A simulated machine: a disk, an engine and a clock that outlive processes, and the process that runs on it.
 
 `SimHost.start` boots a node as a new incarnation; `kill` ends it (the page cache survives), `power_off` ends it and
-loses unsynced writes. `SimBody` is what the node is given (`txndb.cluster.body.Body`). The brain comes through a
+loses unsynced writes. `SimBody` is what the node is given (`txndb.cluster.environment.Body`). The brain comes through a
 factory, so tests can put something simple in its place.
 
 Invariants:
@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from txndb.clock import TimeSource
-from txndb.cluster.body import IoExecutor, Rand, Transport
+from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.identity import SPOKEN
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
@@ -40,7 +40,7 @@ from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
 from txndb.sim.watchers.moments import Moments
 from txndb.sim.watchers.promises import Promises
-from txndb.sql.exec.memory import MemoryScratch, Scratch
+from txndb.sql.executor.memory import MemoryScratch, Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 from txndb.storage.memory import MemoryEngine

@@ -32,7 +32,7 @@ class IoOptions(msgspec.Struct, frozen=True):
 
 
 class SimIo:
-    """One worker of one process (`txndb.cluster.body.IoExecutor`)."""
+    """One worker of one process (`txndb.cluster.environment.IoExecutor`)."""
 
     def __init__(
         self,

@@ -18,7 +18,7 @@ Invariants:
    ones; a snapshot's header and chunks reach the receiver damaged, who must find out by itself.
 
 What it does not do: limit bandwidth (slow links multiply the delay, clogged ones hold everything back until they are
-free). Faults are applied by `txndb.sim.nemesis`; the brain sees only `txndb.cluster.body.Transport`.
+free). Faults are applied by `txndb.sim.nemesis`; the brain sees only `txndb.cluster.environment.Transport`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from typing import Any, Final
 
 import msgspec
 
-from txndb.cluster.body import Receiver
+from txndb.cluster.environment import Receiver
 from txndb.cluster.wire.envelopes import decode_answer, decode_call, encode_answer, encode_call, encode_error
 from txndb.cluster.wire.packets import PacketReader, encode_packet
 from txndb.errors import ProtocolError, TxndbError, UnavailableError
@@ -289,7 +289,7 @@ class Network:
 
 
 class SimTransport:
-    """One process's end of the network (`txndb.cluster.body.Transport`)."""
+    """One process's end of the network (`txndb.cluster.environment.Transport`)."""
 
     def __init__(self, network: Network, machine: int, address: str, incarnation: Incarnation) -> None:
         self.network = network

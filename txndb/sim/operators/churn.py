@@ -18,8 +18,8 @@ from txndb.cluster.policy import Zone
 from txndb.encoding.keys import KEY_MAX, META_END, TABLES, data_span, decode_data_key
 from txndb.errors import TxndbError
 from txndb.ranges import api
-from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import NodeBrain
 from txndb.sim.schedule import Schedule
 from txndb.sim.trace import Trace
 

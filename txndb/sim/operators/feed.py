@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple, cast
 
 from txndb.errors import OutcomeUnknownError, TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, SimConnection
-from txndb.sim.machine.brain import NodeBrain
 from txndb.sim.machine.host import SimHost
+from txndb.sim.machine.process import NodeBrain
 from txndb.sim.options import WorldOptions
 from txndb.sim.trace import Trace
 from txndb.sql.session.api import CopyIn

@@ -21,7 +21,7 @@ from typing import Final, Protocol, TypeVar
 import msgspec
 
 from txndb.errors import SqlError, sql_error
-from txndb.sql.catalog.survey import CopyProgress
+from txndb.sql.catalog.activity import CopyProgress
 from txndb.storage.history import Version
 
 T = TypeVar("T")

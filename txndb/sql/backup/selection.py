@@ -27,8 +27,8 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.mentions import PUBLIC, SELECT, Namespace
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.exec.ddl.family.links import without_parent
-from txndb.sql.exec.ddl.mentions import kept_texts
+from txndb.sql.ddl.mentions import kept_texts
+from txndb.sql.ddl.partitioning.attach import without_parent
 
 
 class Selection:

@@ -139,13 +139,13 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """Of a UNIQUE constraint that is DEFERRABLE: INITIALLY "i"mmediate or "d"eferred. Its entries are stored as those
     of an index that is not unique, for until the check there may be several; so `unique` is False."""
     method: str = "btree"
-    """As it was asked for. A "gin" is inverted (`exec.inverted`); all others are stored alike."""
+    """As it was asked for. A "gin" is inverted (`executor.inverted`); all others are stored alike."""
     classes: tuple[str, ...] = ()
     """Of an inverted one: each column's operator class."""
     valid: bool = True
     """False while it is built concurrently: writers keep it, and nobody relies on it."""
     operators: tuple[str, ...] = ()
-    """Of an EXCLUDE constraint: one for each column (`exec.exclusion`)."""
+    """Of an EXCLUDE constraint: one for each column (`executor.exclusion`)."""
     lasting_id: int = 0
     """Of a partitioned table's: the id that it had first. Such an index is valid when every partition has its part."""
     parent_id: int = 0

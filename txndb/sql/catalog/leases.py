@@ -15,9 +15,9 @@ from typing import Protocol
 
 from txndb.errors import RetryError
 from txndb.ids import Timestamp
+from txndb.sql.catalog.readset import Use
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, raise_version, read_version
-from txndb.sql.catalog.uses import Use
 from txndb.txn.api import ReadView, Txn
 
 Age = tuple[Timestamp, bytes]

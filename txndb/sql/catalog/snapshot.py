@@ -24,7 +24,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.uses import (
+from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
     Use,
     functions_named,

@@ -11,12 +11,12 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from txndb.sql.catalog.acl.checker import Authority, denied
+from txndb.sql.catalog.acl.lists import USAGE, Owned
+from txndb.sql.catalog.activity import CopyProgress, IndexProgress, Survey
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.catalog.rights.acls import USAGE, Owned
-from txndb.sql.catalog.rights.authority import Authority, denied
+from txndb.sql.catalog.readset import Use
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.survey import CopyProgress, IndexProgress, Survey
-from txndb.sql.catalog.uses import Use
 from txndb.sql.parse.keywords import words
 
 
@@ -59,7 +59,7 @@ class SessionInfo(msgspec.Struct):
     running: Any = None
     """The transaction of the statement that runs."""
     sessions: Any = None
-    """All sessions (`session.others`)."""
+    """All sessions (`session.registry`)."""
     survey: Survey = msgspec.field(default_factory=Survey)
     """What they did when it last asked."""
     last_values: dict[int, int] = {}
@@ -171,7 +171,7 @@ class CatalogContext(msgspec.Struct, eq=False):
     catalog: Catalog
     info: SessionInfo
     sequences: Any = None
-    """The session's sequence state (`exec.sequences`)."""
+    """The session's sequence state (`executor.sequences`)."""
     virtual: Any = None
     """The registry of virtual tables."""
 

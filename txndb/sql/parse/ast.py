@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from typing import Literal as Lit
 
-from txndb.sql.parse.familytree import ForValues, PartitionBy
 from txndb.sql.parse.objecttree import (
     AlterEnum,
     AlterSequence,
@@ -32,6 +31,7 @@ from txndb.sql.parse.objecttree import (
     Rename,
     SequenceOptions,
 )
+from txndb.sql.parse.partitiontree import ForValues, PartitionBy
 from txndb.sql.parse.querytree import (
     Alias,
     ArrayExpr,

@@ -1,1 +1,1 @@
-"""Planning: names bound to the catalogue, types resolved, rules applied, ways to the rows chosen."""
+"""The data structures of plans: bound expressions, logical operators and physical operators."""

@@ -11,8 +11,8 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from txndb.sql.bridge import yield_point
-from txndb.sql.catalog.bounds import Division
 from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.partition_bounds import Division
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.plan.expr import Aggregate, Bound, Col, WindowCall, is_volatile
 from txndb.txn.api import Lock

@@ -18,11 +18,11 @@ from txndb.errors import (
     sql_error,
 )
 from txndb.ids import Timestamp
+from txndb.sql.catalog.acl.historical import with_rights_of
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
-from txndb.sql.catalog.rights.past import with_rights_of
+from txndb.sql.catalog.readset import Use
 from txndb.sql.catalog.snapshot import Catalog, touched
-from txndb.sql.catalog.uses import Use
-from txndb.sql.exec.deferred import Deferred
+from txndb.sql.executor.deferred import Deferred
 from txndb.sql.session.advisory.table import Tenure, Within
 from txndb.sql.session.notifications import Wishes
 from txndb.sql.session.services import SqlServices

@@ -16,10 +16,10 @@ from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
-from txndb.sql.exec.committed import StatementView
-from txndb.sql.exec.constants import constant_row
-from txndb.sql.exec.context import ExecContext
-from txndb.sql.exec.sequences import SequenceState
+from txndb.sql.executor.constants import constant_row
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.read_committed import StatementView
+from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.held import AdvisoryLocks
 from txndb.sql.session.api import Notice
@@ -28,7 +28,7 @@ from txndb.sql.session.identity import Identity
 from txndb.sql.session.notifications import Inbox
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
-from txndb.sql.session.waits import Waits
+from txndb.sql.session.timeouts import Waits
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.zones import session_zone
 

@@ -18,8 +18,8 @@ from collections.abc import Awaitable
 from typing import Any, Final, TypeVar
 
 from txndb.errors import QueryCanceledError, SessionTimeoutError, TxndbError
+from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
-from txndb.sql.session.waits import Bound
 
 T = TypeVar("T")
 CANCEL_AGAIN_S: Final = 0.05

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.sql.catalog.rights.authority import Authority
-from txndb.sql.catalog.rights.verifiers import Verifier
-from txndb.sql.catalog.uses import SHARED_OBJECTS
+from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.catalog.acl.verifiers import Verifier
+from txndb.sql.catalog.readset import SHARED_OBJECTS
 from txndb.sql.session.block import reading
 from txndb.sql.session.services import SqlServices
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US

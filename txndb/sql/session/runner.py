@@ -15,9 +15,8 @@ from txndb.ids import Timestamp, make_timestamp
 from txndb.sql import types
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.exec.executable import Executable
+from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
-from txndb.sql.session.answers import LongAnswer
 from txndb.sql.session.api import Result, column_infos
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.guard import Guard
@@ -27,6 +26,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.streaming import LongAnswer
 from txndb.sql.session.transactions import ATTEMPTS_MAX, Transactions
 
 

@@ -11,10 +11,10 @@ from txndb.errors import FeatureNotSupportedError
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.virtual import VirtualSchemas
-from txndb.sql.exec.executable import Executable
-from txndb.sql.exec.memory import Budget
-from txndb.sql.exec.sequencecache import SequenceCache
-from txndb.sql.exec.sequences import sequence_functions
+from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.memory import Budget
+from txndb.sql.executor.sequence_cache import SequenceCache
+from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import LockTable, SessionHost
@@ -25,8 +25,8 @@ from txndb.sql.session.notifications import (
     Notifications,
     notification_functions,
 )
-from txndb.sql.session.others import Sessions, session_functions
-from txndb.sql.session.statements import Statements
+from txndb.sql.session.registry import Sessions, session_functions
+from txndb.sql.session.statement_stats import Statements
 from txndb.txn.api import KV
 from txndb.txn.tracing import Span
 

@@ -28,23 +28,23 @@ from txndb.sql.bridge import interruptible
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
 from txndb.sql.session.api import ColumnInfo, Notice, Result
+from txndb.sql.session.backend_status import Presence
 from txndb.sql.session.block import Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.guard import Guard
-from txndb.sql.session.kinds import PLANNED, stands_apart
 from txndb.sql.session.parameters import FunctionParameters
 from txndb.sql.session.planning.planner import Planner, must_fit, only
 from txndb.sql.session.planning.source import Source, make_source
-from txndb.sql.session.presence import Presence
 from txndb.sql.session.queries.cursors import Cursor, run_execute
-from txndb.sql.session.queries.opened import OpenQueries
+from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatements
 from txndb.sql.session.runner import QueryRunner, query_of_cursor
 from txndb.sql.session.settings import MESSAGE_LEVELS
+from txndb.sql.session.statement_kinds import PLANNED, stands_apart
 from txndb.sql.session.temporary import TemporaryTables
+from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
-from txndb.sql.session.waits import Bound
 from txndb.sql.types.core import type_by_oid
 
 _ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"

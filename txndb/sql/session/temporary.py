@@ -17,7 +17,7 @@ from txndb.errors import TxndbError
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.exec.ddl.temporary import PREFIX
+from txndb.sql.ddl.temporary import PREFIX
 from txndb.sql.session.block import Block
 from txndb.sql.session.services import NODES_TOLD_APART, PROCESSES_MAX, SqlServices
 

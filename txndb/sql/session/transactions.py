@@ -20,11 +20,11 @@ from typing import Final, TypeVar
 from txndb.errors import InternalError, RetryError, TxndbError
 from txndb.ids import Timestamp
 from txndb.sql.catalog.leases import Age
-from txndb.sql.exec.aftermath import settle_deferred
+from txndb.sql.executor.constraint_queue import settle_deferred
 from txndb.sql.session.block import WEAK_LEVELS, Block
 from txndb.sql.session.context import SessionContext
-from txndb.sql.session.queries.opened import OpenQueries
-from txndb.sql.session.waits import Patience
+from txndb.sql.session.queries.portal_registry import OpenQueries
+from txndb.sql.session.timeouts import Patience
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 50

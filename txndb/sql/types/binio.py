@@ -14,6 +14,7 @@ from typing import Any, Final, NoReturn
 
 from txndb.encoding.values import with_bounds
 from txndb.errors import sql_error
+from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,
@@ -27,7 +28,6 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.interval import Interval
-from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import Record, class_of, field_types
 from txndb.sql.types.numeric.decimals import (

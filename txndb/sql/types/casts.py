@@ -17,6 +17,7 @@ import msgspec
 
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
+from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,
@@ -33,11 +34,10 @@ from txndb.sql.types.core import (
     reads_names,
 )
 from txndb.sql.types.datetime import calendar
-from txndb.sql.types.defined import DEFINITIONS
-from txndb.sql.types.definition import Context as Context
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.textio import text_formatter, text_parser, to_single
+from txndb.sql.types.typedef import Context as Context
 from txndb.sql.types.typmods import typmod_applier
 
 Convert = Callable[..., Any]

@@ -113,7 +113,7 @@ class EvalContext:
         self.schema = schema
         self.session = session
         self.routines: Any = None
-        """What runs the functions that users made (`session.routines`)."""
+        """What runs the functions that users made (`routines`)."""
 
     def now_us(self) -> int:
         """The start of the transaction: what now() and 'now' give."""

@@ -20,8 +20,8 @@ from typing import Final
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.sql.types.builtin import DEFINITIONS, TEMPORAL_PRECISION_MAX, spell_temporal, temporal_typmod
 from txndb.sql.types.datetime import interval
-from txndb.sql.types.defined import DEFINITIONS, TEMPORAL_PRECISION_MAX, spell_temporal, temporal_typmod
 from txndb.sql.types.numeric.decimals import VARLENA_HEADER_BYTES
 from txndb.sql.types.numeric.decimals import numeric_precision_scale as numeric_precision_scale
 

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
-from txndb.sql.types.definition import Row
+from txndb.sql.types.typedef import Row
 
 _HEADER: Final = struct.Struct("!4B")
 _FAMILIES: Final = {4: 2, 6: 3}

@@ -18,10 +18,10 @@ from typing import Any
 from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
 from txndb.sql.types.arithmetic import float_sort_key
+from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.casts import strip_blanks
 from txndb.sql.types.core import MULTIRANGES, SqlType, element_of
 from txndb.sql.types.datetime import interval
-from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import field_types
 from txndb.sql.types.numeric import decimals

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
-from txndb.sql.types.blanks import BLANKS
+from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.context import DEFAULT_CONTEXT, USUAL_STYLES, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,
@@ -30,7 +30,6 @@ from txndb.sql.types.core import (
 from txndb.sql.types.datetime import calendar, interval
 from txndb.sql.types.datetime import parse as dateparse
 from txndb.sql.types.datetime import styles as datestyles
-from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.nested.arraytext import (
     format_array,
@@ -44,6 +43,7 @@ from txndb.sql.types.nested.records import Record, class_of, field_types, split_
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.search import words
 from txndb.sql.types.typmods import typmod_applier
+from txndb.sql.types.whitespace import BLANKS
 
 Parser = Callable[[str, EvalContext], Any]
 Formatter = Callable[[Any], str]

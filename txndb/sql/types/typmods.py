@@ -10,10 +10,10 @@ from collections.abc import Callable
 from typing import Any
 
 from txndb.errors import sql_error
+from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.core import SqlType, character_length, element_of
 from txndb.sql.types.datetime.calendar import round_timestamp
 from txndb.sql.types.datetime.interval import apply_interval_typmod
-from txndb.sql.types.defined import DEFINITIONS
 from txndb.sql.types.numeric.decimals import apply_numeric_typmod
 
 

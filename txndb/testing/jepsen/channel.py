@@ -12,8 +12,8 @@ from txndb.client import Error
 from txndb.client.dial import TcpDialer
 from txndb.client.loading import loader
 from txndb.client.prepared import PreparedStatements
-from txndb.client.protection import Protection
 from txndb.client.target import Target
+from txndb.client.tls_options import Protection
 from txndb.client.values import BYTEA_OID, adapt
 from txndb.client.wire import Wire
 from txndb.pgwire import frontend

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.changes import insert, insert_columns_overriding
+from txndb.sql.parse.actions.dml import insert, insert_columns_overriding
 from txndb.sql.parse.actions.reading import Reading
 
 _NO_TABLE: Final = ast.Name(("",))

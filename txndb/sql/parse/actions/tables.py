@@ -10,7 +10,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.reading import Reading
-from txndb.sql.parse.familytree import PartitionBy
+from txndb.sql.parse.partitiontree import PartitionBy
 from txndb.sql.parse.tokens import Token
 
 _LIKE_PARTS: Final = frozenset(

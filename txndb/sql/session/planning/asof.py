@@ -9,6 +9,7 @@ from typing import Any, TypeGuard
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.ids import Timestamp, make_timestamp, physical_us
+from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.catalog.store import SYSTEM
 from txndb.sql.catalog.virtual import CatalogFunction
@@ -43,7 +44,7 @@ def as_of_timestamp(
     text = value.strip()
     if text[:1] in ("-", "+"):
         interval = types.parse_text(lookup_type("interval"), text, env)
-        shift = types.resolve_operator("+", TIMESTAMPTZ, lookup_type("interval"))
+        shift = builtin.resolve_operator("+", TIMESTAMPTZ, lookup_type("interval"))
         stamp = now_us - EPOCH_2000_US
         moved = shift.fn(env, stamp, interval) if shift.needs else shift.fn(stamp, interval)
         return _checked(moved + EPOCH_2000_US, now_us, node)

@@ -11,16 +11,16 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.errors import PLAN_CHANGED, RetryError, TxndbError, sql_error
+from txndb.sql.binder.scope import Statement
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.leases import CatalogOutdatedError
+from txndb.sql.catalog.readset import Use
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.uses import Use
-from txndb.sql.exec.executable import Executable
+from txndb.sql.executor.executable import Executable
+from txndb.sql.optimizer.catalog_lookups import scans_of_one
+from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
-from txndb.sql.plan.planner import plan_statement
-from txndb.sql.plan.scope import Statement
-from txndb.sql.plan.system_rows import scans_of_one
 from txndb.sql.session.api import ColumnInfo, column_infos
 from txndb.sql.session.block import Block
 from txndb.sql.session.context import SessionContext

@@ -64,7 +64,7 @@ class Source:
         self.kinds: tuple[Any, ...] = ()
         self.param_types: tuple[SqlType | None, ...] = ()
         self.variables: Any = None
-        """Of a function's statement (`plan.variables`), whose plan is kept by the function alone."""
+        """Of a function's statement (`binder.variables`), whose plan is kept by the function alone."""
         self.sql = ""
         """What the client sent, if literals were lifted from it."""
         self.told: tuple[ColumnInfo, ...] | None = None

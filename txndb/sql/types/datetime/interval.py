@@ -14,9 +14,9 @@ from typing import Final, NoReturn
 
 from txndb.encoding.values import Interval as Interval
 from txndb.errors import sql_error
-from txndb.sql.types.blanks import BLANKS
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MINUTE_US, SECOND_US, Fields
+from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone
 
 MONTH_DAYS: Final = 30

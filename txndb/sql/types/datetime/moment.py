@@ -10,9 +10,9 @@ import re
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
-from txndb.sql.types.blanks import BLANKS
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, HOUR_US, MONTH_NAMES, SECOND_US
+from txndb.sql.types.whitespace import BLANKS
 from txndb.sql.types.zones import Zone, find_zone
 
 OFFSET_SECONDS_END: Final = 16 * 3600

@@ -13,11 +13,11 @@ from itertools import product
 from typing import Any, Final
 
 from txndb.errors import sql_error
-from txndb.sql.types.blanks import BLANKS
 from txndb.sql.types.core import MULTIRANGES, RANGE_ELEMENTS
-from txndb.sql.types.definition import Row
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
+from txndb.sql.types.typedef import Row
+from txndb.sql.types.whitespace import BLANKS
 
 # A possessive group is atomic as well: before Python 3.11.5 its failed last try may keep what it has read.
 _MEMBER: Final = r'empty|[\[(](?>[^\\"\])]|\\.|"(?>[^"\\]|\\.)*+")*+[\])]'

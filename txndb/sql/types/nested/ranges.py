@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from txndb.encoding.keys import encode_decimal, encode_int
 from txndb.errors import sql_error
 from txndb.sql.types.core import RANGE_ELEMENTS
-from txndb.sql.types.definition import Row
+from txndb.sql.types.typedef import Row
 
 EMPTY: Final = "empty"
 _DISCRETE: Final = {

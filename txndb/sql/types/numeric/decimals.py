@@ -27,7 +27,7 @@ from decimal import (
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
-from txndb.sql.types.blanks import BLANKS
+from txndb.sql.types.whitespace import BLANKS
 
 VARLENA_HEADER_BYTES: Final = 4
 """PostgreSQL adds this to the length or precision kept in a typmod."""

@@ -7,8 +7,8 @@ from decimal import Decimal
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.sql.types.definition import CastRow, Row, TypeDefinition
 from txndb.sql.types.numeric import decimals
+from txndb.sql.types.typedef import CastRow, Row, TypeDefinition
 
 MONEY: Final = 790
 _LITERAL: Final = re.compile(r"\s*+\$?\s*+[-+(]?\s*+\$?\s*+([0-9,]*+\.?[0-9]*+)[-+)$\s]*+", re.ASCII)

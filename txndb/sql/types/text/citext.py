@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from txndb.sql.types import regexes
-from txndb.sql.types.defined import CITEXT
-from txndb.sql.types.definition import Row
+from txndb.sql.types.builtin import CITEXT
 from txndb.sql.types.lettercase import lower, upper
 from txndb.sql.types.text import patterns, regexfns, strings
+from txndb.sql.types.typedef import Row
 
 _BOOL, _INT4, _TEXT, _TEXTS = 16, 23, 25, 1009
 

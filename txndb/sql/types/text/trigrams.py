@@ -7,8 +7,8 @@ from array import array
 from typing import Final
 
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.definition import Row
 from txndb.sql.types.lettercase import lower
+from txndb.sql.types.typedef import Row
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _TEXT, _TEXTS, _REAL = 25, 1009, 700

@@ -1,0 +1,322 @@
+"""Rule D9: DDL disturbs only who uses what it changes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from tests.cluster.leaseworld import LEASE_US, LeaseWorld, leased
+from txndb.cluster import catalogleases
+from txndb.cluster.catalogleases import Change, LeaseRow, _encode
+from txndb.errors import RetryError, SqlError
+from txndb.ids import NodeId, Timestamp
+from txndb.sim.nemesis import both
+from txndb.sql.catalog.descriptors import DEFAULTDB_ID
+from txndb.sql.catalog.readset import ways_to
+from txndb.sql.ddl import create
+
+LEASE_S = LEASE_US / 1e6
+AT_ONCE_S = LEASE_S / 8
+
+Build = Callable[..., LeaseWorld]
+
+
+@pytest.fixture
+def build() -> Build:
+    """Makes worlds with two tables; rules named are switched off."""
+    return partial(leased, tables=("t", "other"))
+
+
+@pytest.fixture
+def world(build: Build) -> LeaseWorld:
+    return build()
+
+
+def _at_once(world: LeaseWorld, number: int, *statements: str) -> None:
+    """They wait for nobody, nor does who connects."""
+    since_us = world.loop.now_us
+    world.at(number, *statements)
+    assert world.loop.now_us - since_us < AT_ONCE_S * 1e6
+
+
+@pytest.mark.parametrize("gateway", [1, 3])
+@pytest.mark.parametrize("done", ["SELECT 1", "SELECT k FROM t", "INSERT INTO t VALUES (2, 20)"])
+def test_d9_ddl_passes_an_idle_transaction_that_uses_something_else(
+    world: LeaseWorld, gateway: int, done: str
+) -> None:
+    idle = world.connect(gateway)
+    world.execute(idle, "BEGIN", done)
+    _at_once(
+        world, 1, "CREATE TABLE u (k INT PRIMARY KEY)", "ALTER TABLE other ADD COLUMN w INT", "DROP TABLE u"
+    )
+    assert world.at(2, "SELECT * FROM other") == [(1, 10, None)]
+    world.wait(2 * LEASE_S)
+    world.execute(idle, "INSERT INTO t VALUES (3, 30)", "INSERT INTO other VALUES (2, 20, 200)", "COMMIT")
+    assert world.at(2, "SELECT w FROM other WHERE k = 2") == [(200,)]
+
+
+def test_d9_ddl_wounds_nobody_who_uses_something_else(world: LeaseWorld) -> None:
+    """In one database or another: it was begun first, so all others are younger."""
+    ddl, writers = world.connect(1), [world.connect(number) for number in (1, 2, 3)]
+    world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)", "DROP TABLE other")
+    for k, writer in enumerate(writers, 2):
+        world.execute(writer, "BEGIN", f"INSERT INTO t VALUES ({k}, 0)")
+    world.execute(ddl, "COMMIT")
+    for k, writer in enumerate(writers, 12):
+        world.execute(writer, f"INSERT INTO t VALUES ({k}, 0)", "COMMIT")
+    assert world.at(2, "SELECT count(*) FROM t") == [(7,)]
+
+
+def test_d9_an_alter_waits_for_the_users_of_its_table_alone(world: LeaseWorld) -> None:
+    """And nobody waits for it: neither statements on its own table, nor renewals, nor other DDL."""
+    reader, unrelated = world.connect(2), world.connect(3)
+    world.execute(unrelated, "BEGIN", "SELECT k FROM other")
+    world.execute(reader, "BEGIN", "SELECT k FROM t WHERE k = 1")
+    alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT DEFAULT 5"))
+    for turn in range(4):
+        world.wait(LEASE_S)
+        assert not alter.done()
+        for number in (1, 2, 3):
+            _at_once(world, number, "SELECT k FROM t", f"INSERT INTO t VALUES ({10 * turn + number + 1}, 0)")
+        _at_once(world, 3, f"CREATE TABLE u{turn} (k INT PRIMARY KEY)")
+    world.execute(reader, "COMMIT")
+    world.finish(alter, bound_s=AT_ONCE_S)
+    assert world.execute(unrelated, "SELECT count(w) FROM t") == [(13,)]
+
+
+def test_d9_what_was_not_there_is_used_too(world: LeaseWorld) -> None:
+    """Two transactions make one table: the younger one waits, and then finds that it exists."""
+    older, younger = world.connect(2), world.connect(3)
+    world.execute(older, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)")
+    second = world.start(younger.execute("CREATE TABLE u (k INT PRIMARY KEY, another INT)"))
+    world.wait(LEASE_S)
+    assert not second.done()
+    world.execute(older, "COMMIT")
+    with pytest.raises(SqlError, match='"u" already exists'):
+        world.finish(second)
+    assert world.at(1, "SELECT * FROM u") == []
+
+
+def _join_while_a_table_changes(world: LeaseWorld) -> bool:
+    """A DDL has asked all nodes but a deaf one. Does an older transaction get through that wants the table now?"""
+    older, younger = world.connect(3), world.connect(3)
+    world.execute(older, "BEGIN")
+    world.node(2).sql.leases.on_message = lambda sender, payload: None  # type: ignore[method-assign]
+    alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT"))
+    leases = world.node(3).sql.leases
+    while leases._held is None or not leases._held.ended:
+        world.wait(0.01)
+    waits = world.start(younger.execute("INSERT INTO t (k) VALUES (3)"))
+    world.wait(0.1)
+    assert not waits.done() and not alter.done()
+    _at_once(world, 3, "SELECT k FROM other", "INSERT INTO other VALUES (3, 30)")
+    joined = world.start(older.execute("INSERT INTO t (k) VALUES (2)"))
+    world.wait(0.5)
+    through = joined.done()
+    world.finish(joined)
+    world.execute(older, "COMMIT")
+    world.finish(alter)
+    world.finish(waits)
+    assert world.at(1, "SELECT k FROM t") == [(1,), (2,), (3,)]
+    return through
+
+
+def test_d6_an_older_transaction_does_not_wait_for_a_younger_ddl(world: LeaseWorld) -> None:
+    assert _join_while_a_table_changes(world)
+
+
+def test_d6_without_it_the_older_one_waits(build: Build) -> None:
+    assert not _join_while_a_table_changes(build("D6"))
+
+
+@pytest.mark.parametrize(("canaries", "may"), [((), False), (("D5",), True)])
+def test_d5_a_lease_that_was_still_being_taken_ends_too(
+    build: Build, canaries: tuple[str, ...], may: bool
+) -> None:
+    """A DDL has changed t; then node 3 learns that it had renewed its lease before."""
+    world = build(*canaries)
+    node, process = world.node(3), world.hosts[2].incarnation
+    leases = node.sql.leases
+    held = leases._held
+    assert held is not None and process is not None
+    uses = frozenset(ways_to(held.catalog.tables(DEFAULTDB_ID)[0]))
+    row = LeaseRow(held.number + 5, held.not_after, node.incarnation)
+    change = Change(1, row.number, Timestamp(1), b"", node.incarnation, list(uses), True)
+    leases._acquiring = process.spawn(asyncio.sleep(1.0))  # so that it takes no newer one
+    process.call_soon(leases.on_message, NodeId(1), _encode(change))
+    world.wait(0.1)
+    world.finish(process.spawn(leases._install(row, held.catalog.version, node.clock.now())))
+    lease = leases.cached((Timestamp(2), b"user"))
+    assert lease is not None
+    assert lease.may_use(uses) is may
+    leases.release(lease, Timestamp(0))
+
+
+def test_d9_ddl_beside_ddl(world: LeaseWorld) -> None:
+    """An open one is the same change of the version that another has made meanwhile."""
+    world.at(1, "CREATE TABLE gone (k SERIAL)")
+    first, second = world.connect(1), world.connect(3)
+    world.execute(first, "BEGIN", "DROP TABLE gone")
+    world.execute(
+        first, "CREATE TABLE a (k INT PRIMARY KEY)", "SAVEPOINT s", "ALTER TABLE t ADD COLUMN w INT"
+    )
+    world.execute(second, "BEGIN", "CREATE TABLE b (k INT PRIMARY KEY)", "DROP TABLE other", "COMMIT")
+    assert world.execute(first, "SELECT * FROM a, b, t") == []
+    world.execute(first, "ROLLBACK TO s", "INSERT INTO b VALUES (1)", "CREATE INDEX b_k ON b (k)", "COMMIT")
+    for number in (1, 2, 3):
+        assert world.at(number, "SELECT t.* FROM t, b LEFT JOIN a ON true") == [(1, 10)]
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN READ ONLY"])
+def test_d9_a_new_table_is_there_for_open_transactions_too(world: LeaseWorld, begin: str) -> None:
+    users = [world.connect(number) for number in (1, 2, 3)]
+    for user in users:
+        world.execute(user, begin, "SELECT 1")
+    world.at(2, "CREATE TABLE u (k INT PRIMARY KEY)", "INSERT INTO u VALUES (7)")
+    for user in users:
+        assert world.execute(user, "SELECT k FROM u", "COMMIT") == []
+
+
+def test_d9_a_snapshot_stays_in_the_catalogue_of_its_time(world: LeaseWorld) -> None:
+    reader = world.connect(3)
+    world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
+    world.at(1, "CREATE TABLE u (k INT PRIMARY KEY)", "ALTER TABLE other ADD COLUMN w INT")
+    assert world.execute(reader, "SELECT * FROM other") == [(1, 10)]
+    with pytest.raises(SqlError, match='"u" does not exist'):
+        world.execute(reader, "SELECT * FROM u")
+
+
+def test_d9_who_listed_tables_loses_to_a_new_one(world: LeaseWorld) -> None:
+    """He would else stop every CREATE TABLE of the database."""
+    lister, elsewhere = world.connect(2), world.connect(3)
+    world.execute(lister, "BEGIN", "SELECT count(*) FROM pg_class")
+    world.execute(elsewhere, "BEGIN", "SELECT count(*) FROM pg_settings", "INSERT INTO t VALUES (2, 20)")
+    _at_once(world, 1, "CREATE TABLE u (k INT PRIMARY KEY)")
+    with pytest.raises(RetryError):
+        world.execute(lister, "INSERT INTO t VALUES (3, 30)", "COMMIT")
+    world.execute(elsewhere, "COMMIT")
+    assert world.at(1, "SELECT k FROM t") == [(1,), (2,)]
+
+
+def test_d9_a_node_that_was_cut_off_misses_no_index(world: LeaseWorld) -> None:
+    """Node 2 makes an index and cannot speak to node 3, where an INSERT waits for its lock."""
+    ddl, writer = world.connect(2), world.connect(3)
+    world.execute(ddl, "BEGIN", "CREATE INDEX t_v ON t (v)")
+    world.execute(writer, "BEGIN")
+    insert = world.start(writer.execute("INSERT INTO t VALUES (2, 20)"))
+    world.wait(AT_ONCE_S)
+    world.network.block(both(2, 3))
+    world.execute(ddl, "COMMIT")
+    with pytest.raises(RetryError):
+        world.finish(insert)
+    world.execute(writer, "ROLLBACK", "INSERT INTO t VALUES (2, 20)")
+    assert world.at(1, "SELECT k FROM t WHERE v = 20") == [(2,)]
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [
+        "SELECT count(*) FROM pg_class WHERE relname = 'nobody'",
+        "SELECT count(*) FROM information_schema.columns WHERE table_name = 't' AND column_name = 'v'",
+        "SELECT count(*) FROM pg_attribute WHERE attrelid = 't'::regclass",
+        "SELECT count(*) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE 't' = c.relname",
+    ],
+)
+def test_d9_who_asked_for_one_table_uses_that_alone(world: LeaseWorld, asked: str) -> None:
+    asker = world.connect(2)
+    world.execute(asker, "BEGIN", asked)
+    _at_once(world, 1, "CREATE TABLE u (k INT PRIMARY KEY)", "DROP TABLE other")
+    world.execute(asker, "INSERT INTO t VALUES (2, 20)", "COMMIT")
+    world.execute(asker, "BEGIN", asked)
+    change = "CREATE TABLE nobody (k INT)" if "nobody" in asked else "ALTER TABLE t ADD COLUMN w INT"
+    changing = world.start(world.connect(1).execute(change))
+    world.wait(LEASE_S)
+    assert not changing.done()
+    world.execute(asker, "COMMIT")
+    world.finish(changing)
+
+
+def test_d9_ddl_of_members_on_both_sides_of_a_version_raise(
+    world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One member asks back whole leases while another ends them for what it changes."""
+    reader = world.connect(3)
+    for turn in range(6):
+        monkeypatch.setattr(catalogleases, "USES_SINCE", 2 + turn % 2)
+        world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
+        writers = [world.connect(number) for number in (1, 2, 3)]
+        for writer in writers:
+            world.execute(writer, "BEGIN")
+        world.at(1 + turn % 3, f"ALTER TABLE other ADD COLUMN w{turn} INT DEFAULT {turn}", "TRUNCATE t")
+        for number, writer in enumerate(writers, 1):
+            world.execute(writer, f"INSERT INTO t VALUES ({number}, {turn})", "COMMIT")
+            assert world.at(number, f"SELECT w{turn} FROM other") == [(turn,)]
+            world.node(number).validate()
+        world.execute(reader, "COMMIT")
+        assert world.at(2, "SELECT k, v FROM t") == [(number, turn) for number in (1, 2, 3)]
+
+
+def _insert_beside_a_truncate(world: LeaseWorld) -> list[tuple[int, ...]]:
+    """Node 2 empties a table and cannot speak to node 3, which learns of it from range 1, with a row to commit.
+    The rows after that."""
+    ddl, writer = world.connect(2), world.connect(3)
+    world.execute(ddl, "BEGIN", "TRUNCATE t")
+    world.execute(writer, "BEGIN", "INSERT INTO t VALUES (2, 20)")
+    world.network.block(both(2, 3))
+    world.execute(ddl, "COMMIT")
+    world.wait(LEASE_S)
+    world.execute(writer, "COMMIT")
+    return world.at(1, "SELECT k FROM t")
+
+
+def test_d9_a_node_that_was_cut_off_carries_nobody_over_a_change(world: LeaseWorld) -> None:
+    with pytest.raises(RetryError):
+        _insert_beside_a_truncate(world)
+
+
+def test_d9_without_it_an_acknowledged_row_is_lost(build: Build) -> None:
+    assert _insert_beside_a_truncate(build("D9")) == []
+
+
+def test_d9_a_name_looked_up_after_the_lease_has_moved_on_is_compared_too(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """CREATE TABLE waits for its ids, and looks for its name afterwards, in the catalogue that it began with. Another
+    node makes a table of that name meanwhile."""
+    world = LeaseWorld()
+    world.at(1, "CREATE TABLE t (k INT PRIMARY KEY)")
+    for number in (1, 2, 3):
+        world.at(number, "SELECT k FROM t")
+    allocate = create.allocate_ids
+    gate: Any = world.loop.create_future()
+    calls: list[int] = []
+
+    async def late(kv: Any, count: int) -> int:
+        calls.append(count)
+        if len(calls) == 1:
+            await gate
+        return await allocate(kv, count)
+
+    monkeypatch.setattr(create, "allocate_ids", late)
+    first = world.start(world.connect(1).execute("CREATE TABLE u (k INT PRIMARY KEY, a INT)"))
+    world.wait(0.1)
+    assert len(calls) == 1
+    world.at(2, "CREATE TABLE u (k INT PRIMARY KEY, b INT)", "INSERT INTO u VALUES (1, 2)")
+    world.wait(1)
+    gate.set_result(None)
+    with pytest.raises(SqlError, match='"u" already exists'):
+        world.finish(first)
+    assert world.at(3, "SELECT b FROM u") == [(2,)]
+
+
+def test_d9_a_migration_does_not_pay_for_versions_that_nobody_uses(world):
+    """Each DDL went through the leases of all versions of the last seconds."""
+    reader = world.connect(1)
+    world.execute(reader, "BEGIN READ ONLY", "SELECT * FROM t")
+    world.at(1, *(f"CREATE TABLE m{n} (k INT PRIMARY KEY)" for n in range(12)))
+    assert len(world.node(1).sql.leases._leases(catalogleases.NUMBER_MAX)) <= 4
+    assert world.execute(reader, "SELECT * FROM other") == [(1, 10)]

@@ -1,0 +1,61 @@
+"""What a recovery tells, and what it must not lead to (G13)."""
+
+import pytest
+
+from tests.cluster.placement.placeworld import PlaceWorld
+from txndb.cluster.members.membership import NEXT_NODE_KEY, NEXT_RANGE_KEY
+from txndb.cluster.quorum_recovery import Salvage
+from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter
+from txndb.storage import mvcc
+
+
+def lose_the_count(world, key):
+    async def lose():
+        txn = world.node(1).begin()
+        txn.delete(key)
+        await txn.commit()
+
+    world.finish(world.hosts[0].incarnation.spawn(lose()))
+
+
+@pytest.mark.parametrize("merged", [False, True], ids=["living", "merged"])
+def test_no_range_id_is_used_again(merged):
+    world = PlaceWorld(3, 2, range_merge_after=1)
+    world.sql(*["ALTER TABLE t UNSPLIT ALL"] * merged)
+    world.until(lambda: len(world.ranges()) == 2 - merged)
+    lose_the_count(world, NEXT_RANGE_KEY)
+    world.sql("ALTER TABLE t SPLIT AT VALUES (25)")
+    assert world.ranges()[1].range_id == 3
+    world.must_be_sound()
+
+
+def test_no_node_id_is_used_again():
+    world = PlaceWorld(spare=1)
+    lose_the_count(world, NEXT_NODE_KEY)
+    world.join(4)
+    assert world.node(4).node == 4
+
+
+def test_a_range_whose_replica_here_is_hollow_is_named():
+    world = PlaceWorld(3, 2)
+    node = world.node(3)
+    world.until(lambda: not world.node(1).upkeep.index.due, 3)
+    world.wait(0.2)
+    world.isolate(3)
+    node.store.hollow(node.store.slots[2])
+    world.pause(3)
+    salvage = Salvage(node.body, node.engine, [1, 2])
+    assert [one.descriptor.range_id for one in salvage.findings()] == [1]
+    assert [one.range_id for one in salvage.elsewhere()] == [2]
+
+
+def test_no_object_id_or_hidden_key_is_used_again():
+    world = PlaceWorld(3, 2)
+    world.isolate(3)
+    world.sql("CREATE TABLE unheard_of (a INT)", "INSERT INTO unheard_of VALUES (1)")
+    world.pause(3)
+    survivor = world.node(3)
+    assert 1 in Salvage(survivor.body, survivor.engine, [1, 2]).recover()
+    for key in (NEXT_ID_KEY, ROWID_KEY):
+        lost, kept = (decode_counter(mvcc.get(world.node(n).engine, key)[0]) for n in (1, 3))
+        assert kept > lost

@@ -1,0 +1,78 @@
+"""Inverted indexes find what a scan finds, under any changes."""
+
+import json
+from random import Random
+
+import pytest
+
+from tests.sql.harness import Database, rows, run_async
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.executor.table import TableCodec
+
+
+def document(rng, depth=2):
+    kind = rng.randrange(3) if depth else 0
+    if kind == 0:
+        return rng.choice((1, 1.0, 0, True, None, "a", "b", "1"))
+    items = [document(rng, depth - 1) for _ in range(rng.randrange(3))]
+    return items if kind == 1 else dict(zip(rng.sample("abc", 2), items, strict=False))
+
+
+def values(rng):
+    """Literals of a document, an array and a text."""
+    array = ",".join(rng.choices(("1", "1.0", "2", "3", "NULL"), k=rng.randrange(3)))
+    text = "".join(rng.choices(("ab", "AB", "ä", "Ä", "%", "_", "\\%"), k=rng.randrange(5)))
+    return [
+        f"'{v}'" if rng.random() < 0.9 else "NULL" for v in (json.dumps(document(rng)), f"{{{array}}}", text)
+    ]
+
+
+CONDITIONS = (
+    *("j @> {0}", "{0} <@ j", "j ? 'a'", "j ?| '{{b,c,NULL}}'", "j ?& '{{a,b}}'", "j ?& '{{}}'"),
+    *("a @> {1}", "a && {1}", "s LIKE '%' || {2} || '%'", "s ILIKE {2} || '%'"),
+)
+CHANGES = (
+    "INSERT INTO {table} VALUES ({k}, {0}, {1}, {2}) ON CONFLICT (k) DO UPDATE SET j = excluded.j",
+    "INSERT INTO {table} VALUES ({new}, {0}, {1}, {2})",
+    "UPDATE {table} SET a = {1}, s = {2} WHERE k = {k}",
+    "UPDATE {table} SET k = {new} WHERE k = {k}",
+    "DELETE FROM {table} WHERE k = {k}",
+)
+
+
+@pytest.mark.parametrize("how", ["", "CONCURRENTLY"])
+def test_as_a_scan(how):
+    async def run():
+        rng, session = Random(how), await Database().session()
+        for table in ("plain", "indexed"):
+            await session.execute(f"CREATE TABLE {table} (k int PRIMARY KEY, j jsonb, a numeric[], s text)")
+        for turn in range(200):
+            change, given, k = rng.choice(CHANGES), values(rng), rng.randrange(turn + 1)
+            for table in ("plain", "indexed"):
+                await session.execute(change.format(*given, table=table, k=k, new=turn))
+            if turn == 80:
+                await session.execute(f"CREATE INDEX {how} ON indexed USING gin (j, a, s gin_trgm_ops)")
+            if turn == 120:
+                await session.execute("CREATE INDEX ON indexed (lower(s))")  # the rows move, the entries stay
+        for condition in CONDITIONS:
+            plan = "EXPLAIN SELECT k FROM indexed WHERE " + condition.format("'1'", "'{1}'", "'abc'")
+            assert "Inverted Index Scan" in str(await rows(session, plan))
+            for _ in range(25):
+                where = f"WHERE {condition.format(*values(rng))} ORDER BY k"
+                expected = await rows(session, f"SELECT k FROM plain {where}")
+                assert await rows(session, f"SELECT k FROM indexed {where}") == expected, where
+
+    run_async(run())
+
+
+def test_stored_keys_stay_what_they_are():
+    columns = tuple(ColumnDesc(at, f"c{at}", oid) for at, oid in enumerate((23, 3802, 1007, 25)))
+    index = IndexDesc(2, "i", (1, 2, 3), (False,) * 3, classes=("jsonb_ops", "array_ops", "gin_trgm_ops"))
+    table = TableDesc(100, 1, 1, "t", columns, 4, IndexDesc(1, "p", (0,), (False,), True), True, (index,))
+    keys = TableCodec(table).inverted[0].keys((7, '{"a": [1.5]}', [3], "Abä"))
+    assert [key.hex() for key in keys] == [
+        "102964290251ba9d22fca59499f1002907",
+        "1029642902510a35d1685425e28f002907",
+        "1029642902516714998925c85de5002907",
+        "10296429025136790a0fa9089894002907",
+    ]

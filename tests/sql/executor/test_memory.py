@@ -1,0 +1,91 @@
+"""Statements that hold more than their budget go on in scratch files, and answer as those that do not."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+from typing import Any, cast
+
+import pytest
+
+from tests.sql.harness import Database, run_async
+from txndb.limits import NodeLimits
+from txndb.sql.executor import memory
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.memory import Budget, MemoryScratch, Scratch
+from txndb.sql.executor.operators import sort
+
+SERIES = "generate_series(1, 9000) g"
+QUERIES = (
+    f"SELECT g FROM {SERIES} ORDER BY g % 97, g % 5 DESC",
+    f"SELECT g, 'x' || g % 1000 AS t FROM {SERIES} ORDER BY t DESC, g % 7",
+    f"SELECT g % 3 FROM {SERIES} ORDER BY 1",
+    f"SELECT nullif(g % 10, 3) FROM {SERIES} ORDER BY 1 DESC NULLS LAST, g",
+    f"SELECT g FROM {SERIES} ORDER BY -g LIMIT 7 OFFSET 5000",
+    f"SELECT DISTINCT g % 4000 FROM {SERIES}",
+    f"SELECT DISTINCT ON (g % 3000) g % 3000, g FROM {SERIES} ORDER BY g % 3000, g DESC",
+    f"SELECT g % 4000 AS k, count(*), sum(g), min(g::text) FROM {SERIES} GROUP BY k ORDER BY k",
+    f"SELECT g % 3000 AS k, array_agg(g ORDER BY -g), count(DISTINCT g % 2) FROM {SERIES} GROUP BY k ORDER BY k",
+    "SELECT a, b FROM generate_series(1, 6000) a JOIN generate_series(1, 9000) b ON a = b / 2",
+    "SELECT a, b FROM generate_series(1, 6000) a LEFT JOIN generate_series(1, 9000) b ON a = b * 2 AND b % 3 > 0",
+    "SELECT a, b FROM (SELECT nullif(x, 5) AS a FROM generate_series(1, 300) x) x FULL JOIN"
+    " generate_series(200, 9000) b ON a = b",
+    "SELECT a.g, row(b.g, 'x', 1.50) FROM generate_series(1, 50) a(g) JOIN generate_series(1, 9000) b(g)"
+    " ON a.g = b.g % 70 ORDER BY 2, 1",
+)
+
+
+async def _answers(budget: Budget) -> list[list[object]]:
+    database = Database()
+    database.services.budget = budget
+    session = await database.session()
+    answers = [(await session.execute(sql)).rows for sql in QUERIES]
+    assert budget.bytes == 0
+    return answers  # type: ignore[return-value]
+
+
+def test_answers_do_not_depend_on_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    opened: list[MemoryScratch] = []
+
+    def open_scratch() -> Scratch:
+        opened.append(MemoryScratch())
+        return opened[-1]
+
+    async def run() -> None:
+        roomy = await _answers(Budget(NodeLimits(), open_scratch))
+        assert not opened
+        monkeypatch.setattr(memory, "SPILL_BYTES_MIN", 1)
+        monkeypatch.setattr(sort, "MERGED_AT_ONCE", 500)
+        little = await _answers(Budget(NodeLimits(statement_memory_bytes=100_000), open_scratch))
+        for sql, one, other in zip(QUERIES, roomy, little, strict=True):
+            assert one == other, sql
+        assert len(opened) >= len(QUERIES) - 1  # the first rows of a sort may fit
+        assert not any(scratch._parts for scratch in opened)
+
+    run_async(run())
+
+
+def test_a_node_full_of_others_rows_leaves_small_statements_alone() -> None:
+    budget = Budget(NodeLimits(query_memory_bytes=1000))
+    with memory.Hold(memory.Usage(budget)) as large, memory.Hold(memory.Usage(budget)) as small:
+        assert large.add(memory.SPILL_BYTES_MIN)
+        assert not small.add(100)
+    assert budget.bytes == 0
+
+
+def test_what_a_statement_read_through_goes_with_it() -> None:
+    """Its transaction may hold a million rows: they must not wait for a collection of cycles."""
+
+    class View:
+        pass
+
+    view = View()
+    run = ExecContext(cast(Any, view), (), cast(Any, None), cast(Any, None))
+    part = run.with_params((1,))
+    gone = weakref.ref(view)
+    gc.disable()
+    try:
+        del view, run, part
+        assert gone() is None
+    finally:
+        gc.enable()

@@ -1,0 +1,55 @@
+"""Statements that work on many rows let others run in between, whatever they do with them."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.sql.harness import Database, run_async
+from txndb.sql.executor.context import PAUSE_ROWS, SORTED_AT_ONCE_MAX
+
+ROWS = 3 * SORTED_AT_ONCE_MAX
+
+
+async def turns_during(database: Database, sql: str) -> tuple[int, list[tuple[object, ...]]]:
+    """How often the loop came round while a statement ran, and its rows."""
+    session = await database.session()
+    turns = 0
+
+    async def turn() -> None:
+        nonlocal turns
+        while True:
+            turns += 1
+            await asyncio.sleep(0)
+
+    turning = asyncio.create_task(turn())
+    result = await session.execute(sql)
+    turning.cancel()
+    return turns, [tuple(row) for row in result.rows]
+
+
+@pytest.mark.parametrize(
+    ("sql", "work"),
+    [
+        (f"SELECT g FROM generate_series(1, {ROWS}) g ORDER BY g % 7 DESC, g", ROWS),
+        (f"SELECT count(*) FROM (SELECT g FROM generate_series(1, {ROWS}) g ORDER BY -g LIMIT 3) x", ROWS),
+        (
+            "SELECT count(*) FROM generate_series(1, 300) a"
+            " WHERE NOT EXISTS (SELECT 1 FROM generate_series(1, 300) b WHERE b + a = 0)",
+            300 * 300,
+        ),
+    ],
+    ids=["sort", "top", "correlated subquery"],
+)
+def test_others_run_in_between(sql: str, work: int) -> None:
+    turns, _ = run_async(turns_during(Database(), sql))
+    assert turns >= work // PAUSE_ROWS
+
+
+def test_a_sort_in_pieces_is_the_sort() -> None:
+    sql = f"SELECT g % 5, g % 3, g FROM generate_series(1, {ROWS}) g ORDER BY 1 DESC, 2"
+    _, rows = run_async(turns_during(Database(), sql))
+    expected = [(g % 5, g % 3, g) for g in range(1, ROWS + 1)]
+    expected.sort(key=lambda row: (-row[0], row[1]))
+    assert rows == expected

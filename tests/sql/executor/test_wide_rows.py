@@ -1,0 +1,173 @@
+"""Operators that make wide rows hold only a few of them at a time."""
+
+from __future__ import annotations
+
+import asyncio
+import tracemalloc
+from pathlib import Path
+
+import pytest
+
+from tests.sql.harness import Database, rows, run_async
+from txndb.errors import SqlError
+from txndb.limits import NodeLimits
+from txndb.sql.executor.memory import Budget
+
+WIDTH, COUNT = 200_000, 600
+TOTAL = WIDTH * COUNT
+WIDE = f"rpad(g::text, {WIDTH}, 'x')"
+SERIES = f"generate_series(1, {COUNT}) g"
+ROWS = f"(SELECT g, {WIDE} AS x FROM {SERIES}) s"
+QUERIES = {
+    "projection": f"SELECT sum(length(x)) FROM {ROWS}",
+    "narrow rows first": f"SELECT sum(length(x)) FROM (SELECT repeat('x', {WIDTH} * (g > 0)::int) AS x"
+    f" FROM generate_series(-3000, {COUNT}) g) s",
+    "arrays": f"SELECT sum(length(x[1])) FROM (SELECT ARRAY[{WIDE}] AS x FROM {SERIES}) s",
+    "collected": f"SELECT sum(n) FROM unnest(ARRAY(SELECT length(x) FROM {ROWS})) n",
+    "aggregate argument": f"SELECT length(max({WIDE})) * count(*) FROM {SERIES}",
+    "group key": f"SELECT sum(n) FROM (SELECT {WIDTH} AS n FROM {SERIES} GROUP BY {WIDE}) s",
+    "subquery": f"SELECT sum(length((SELECT {WIDE}))) FROM {SERIES}",
+    "lateral": f"SELECT sum(length(x)) FROM {SERIES}, LATERAL (SELECT {WIDE} AS x) s",
+    "union all": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} UNION ALL SELECT '') u",
+    "union": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} UNION SELECT '') u",
+    "sort": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} ORDER BY -g) o",
+    "hash join": f"SELECT sum(length(x)) FROM generate_series(1, {COUNT}) h JOIN {ROWS} ON g = h",
+    "computed join keys": f"SELECT count(*) * {WIDTH} FROM {SERIES} JOIN generate_series(1, {COUNT}) h"
+    f" ON {WIDE} = rpad(h::text, {WIDTH}, 'x')",
+    "one computed join key": f"SELECT sum(length(x)) FROM generate_series(1, {COUNT}) h JOIN {ROWS}"
+    f" ON x = rpad(h::text, {WIDTH}, 'x')",
+    "except": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} EXCEPT SELECT '') u",
+    "intersect": f"SELECT sum(length(x)) FROM (SELECT x FROM {ROWS} INTERSECT SELECT x FROM {ROWS}) u",
+    "volatile CTE": f"WITH c AS (SELECT x, random() FROM {ROWS}) SELECT sum(length(x)) / 2"
+    " FROM (TABLE c UNION ALL TABLE c) u",
+    "loop join": f"SELECT sum(length(x)) FROM (VALUES (0), (-1)) a (h) LEFT JOIN {ROWS} ON g * h >= 0",
+}
+
+
+class FileScratch:
+    """A scratch file, whose contents do not count as memory."""
+
+    def __init__(self, path: Path) -> None:
+        self._file = path.open("w+b")
+        path.unlink()
+
+    async def write(self, data: bytes) -> int:
+        at = self._file.seek(0, 2)
+        self._file.write(data)
+        return at
+
+    async def read(self, offset: int, size: int) -> bytes:
+        self._file.seek(offset)
+        return self._file.read(size)
+
+    def close(self) -> None:
+        self._file.close()
+
+
+async def _check(database: Database, sql: str) -> None:
+    session = await database.session()
+    tracemalloc.start()
+    try:
+        assert await rows(session, sql) == [(TOTAL,)]
+        assert tracemalloc.get_traced_memory()[1] < TOTAL * 3 // 4
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("name", QUERIES)
+def test_wide_rows_are_not_all_held_at_once(name: str, tmp_path: Path) -> None:
+    database = Database()
+    limits = NodeLimits(statement_memory_bytes=8_000_000)
+    database.services.budget = Budget(limits, lambda: FileScratch(tmp_path / "scratch"))
+    run_async(_check(database, QUERIES[name]))
+    assert database.services.budget.bytes == 0
+
+
+_LEFT = "SELECT g % 900 AS k, repeat('x', 2000) || g % 2 AS x FROM generate_series(1, 4000) g"
+_RIGHT = "SELECT g % 601 + 500 AS k, repeat('x', 2000) || g % 2 AS x FROM generate_series(1, 3000) g"
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        *(f"{_LEFT} {op} {_RIGHT}" for op in ("INTERSECT", "INTERSECT ALL", "EXCEPT", "EXCEPT ALL")),
+        f"WITH c AS (SELECT *, random() < 2 FROM ({_LEFT}) l) TABLE c UNION ALL TABLE c",
+        f"SELECT * FROM (VALUES (0), (501), (503)) a (h) FULL JOIN ({_RIGHT}) r ON k < h",
+    ],
+)
+def test_rows_in_a_scratch_file_give_the_same_result_in_the_same_order(sql: str) -> None:
+    async def run(memory: int) -> object:
+        database = Database()
+        database.services.budget = Budget(NodeLimits(statement_memory_bytes=memory))
+        return await rows(await database.session(), sql)
+
+    assert run_async(run(1)) == run_async(run(1 << 30))
+
+
+@pytest.mark.parametrize(
+    ("made", "read", "code"),
+    [("1 / (500 - g)", "1", "22012"), ("1", "1 / (500 - g)", "22012"), ("nextval('q')", "1", "53200")],
+)
+@pytest.mark.parametrize("form", ["SELECT {} FROM c", "SELECT sum({}) FROM c"])
+def test_a_statement_that_fails_releases_its_cte_at_once(made: str, read: str, code: str, form: str) -> None:
+    async def run() -> None:
+        database = Database()
+        budget = database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        session = await database.session()
+        await session.execute("CREATE SEQUENCE q")
+        with pytest.raises(SqlError) as caught:
+            await rows(session, f"WITH c AS (SELECT g, x, random(), {made} FROM {ROWS}) {form.format(read)}")
+        for _ in range(10):
+            await asyncio.sleep(0)  # The event loop closes the operators that were abandoned.
+        assert (caught.value.code, budget.bytes) == (code, 0)
+
+    run_async(run())
+
+
+def test_a_window_fails_only_if_it_really_holds_too_much() -> None:
+    async def run() -> None:
+        database = Database()
+        database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        session = await database.session()
+        for sql in (f"SELECT count(x) OVER () FROM {ROWS}", f"SELECT count({WIDE}) OVER () FROM {SERIES}"):
+            with pytest.raises(SqlError) as caught:
+                await rows(session, sql)
+            assert caught.value.code == "53200"
+        shared = f"(SELECT {WIDE} AS x FROM generate_series(1, 2) g) s, {SERIES}"
+        assert await rows(session, f"SELECT DISTINCT count(x) OVER () FROM {shared}") == [(2 * COUNT,)]
+
+    run_async(run())
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "t WHERE v = 1",
+        f"t WHERE k = ANY (ARRAY{list(range(1, COUNT + 1))})",
+        "(VALUES (1), (2)) a (h) LEFT JOIN t ON v = h",
+        f"unnest(ARRAY{list(range(1, COUNT + 1))}) h, LATERAL (SELECT x FROM t WHERE k = h) s",
+    ],
+    ids=["secondary index", "list of keys", "lookup join", "lateral"],
+)
+def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
+    async def run() -> None:
+        database = Database()
+        database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        session = await database.session()
+        await session.execute("CREATE TABLE t (k int PRIMARY KEY, v int, x text)")
+        await session.execute("CREATE INDEX ON t (v)")
+        await session.execute(f"INSERT INTO t SELECT g, 1, {WIDE} FROM {SERIES}")
+        await _check(database, f"SELECT sum(length(x)) FROM {source}")
+
+    run_async(run())
+
+
+def test_the_wide_argument_of_an_aggregate_is_not_computed_for_rows_that_its_filter_drops() -> None:
+    async def run() -> None:
+        session = await Database().session()
+        sql = (
+            "SELECT string_agg(DISTINCT (6 / g)::text, ',') FILTER (WHERE g > 0) FROM generate_series(0, 3) g"
+        )
+        assert await rows(session, sql) == [("2,3,6",)]
+
+    run_async(run())

@@ -1,0 +1,71 @@
+"""What the log and the statistics say of statements."""
+
+import pytest
+
+from tests.sql.harness import Database, error_of, outcome, run_async
+from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.session.redaction import for_log
+from txndb.sql.session.statement_stats import KINDS_MAX, Statements
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "PASSWORD 'it''s secret'",
+        "PASSWORD 'cut off secret",
+        "PASSWORD E'a'\n'\\' secret'",
+        "PASSWORD $x$ $$ secret $x$",
+        "/* /* */ ' */ PASSWORD 'secret'",
+        "-- '\rPASSWORD 'a\nsecret'",
+        "IN ROLE a$$ PASSWORD '$$ secret'",
+        'PASSWORD "secret"',
+        "PASSWORD 1secret",
+        "PASSWORD 'unescaped'secret'",
+    ],
+)
+def test_no_spelling_shows_a_password(rest):
+    line = for_log(f"CREATE USER u {rest}")
+    assert "secret" not in line
+    assert line.startswith("CREATE USER u") and line.endswith("PASSWORD ?")
+
+
+def test_texts_that_differ_by_constants_are_counted_together():
+    statements = Statements(slow_us=9)
+    for number in range(2 * KINDS_MAX):
+        statements.count(f"SET my.tenant = {number}", None, 1, False)
+    assert {text: one.calls for text, one in statements.by_text.items()} == {
+        "SET my.tenant = ?": 2 * KINDS_MAX
+    }
+
+
+def test_changes_are_logged_when_they_commit():
+    async def work():
+        db, lines = Database(), []
+        db.services.statements.log = lines.append
+        root = await db.session()
+        await outcome(root, "BEGIN; CREATE ROLE never; ROLLBACK")
+        await outcome(
+            root, "BEGIN; CREATE ROLE \"a\nb\" SUPERUSER PASSWORD 'secret'; SAVEPOINT s; DROP ROLE postgres"
+        )
+        assert lines == []
+        await outcome(
+            root, 'ROLLBACK TO s; SET ROLE "a\nb"; CREATE TABLE t (k int DEFAULT 7); TABLE t; COMMIT'
+        )
+        assert [line.replace(' database="defaultdb" pid=1', "") for line in lines] == [
+            'audit: user="root" role="root" statement: CREATE ROLE "a b" SUPERUSER PASSWORD ?',
+            'audit: user="root" role="a\\nb" statement: CREATE TABLE t (k int DEFAULT ?)',
+        ]
+        assert not any("secret" in text for text in db.services.statements.by_text)
+
+    run_async(work())
+
+
+def test_system_tables_of_txndb_itself_are_for_superusers():
+    async def work():
+        db = Database()
+        db.services.virtual.register(VirtualTable("any", "own", (), lambda *_: [()]))
+        root = await db.session()
+        assert (await outcome(root, "CREATE USER u; SELECT count(*) FROM own.any")).rows == [["1"]]
+        assert (await error_of(await db.session(user="u"), "SELECT count(*) FROM own.any")).code == "42501"
+
+    run_async(work())

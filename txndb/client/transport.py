@@ -1,0 +1,64 @@
+"""A connection before its first message: a socket, in clear or with TLS. Making one blocks."""
+
+from __future__ import annotations
+
+import select
+import socket
+import ssl
+from typing import Final, NamedTuple
+
+from txndb.client.tls_options import Protection
+from txndb.client.waiting import poll
+from txndb.pgwire import frontend
+from txndb.tls.tunnel import POSTGRESQL, Tunnel
+
+_HANDSHAKE_BYTES: Final = 16384
+
+
+def negotiate(sock: socket.socket, protection: Protection, host: str) -> Tunnel | None:
+    """None: the server has no TLS, and none is required. `OSError` if the handshake fails."""
+    direct = protection.sslnegotiation == "direct"
+    if not direct:
+        sock.sendall(frontend.ssl_request())
+        answer = _receive(sock, 1)  # and no more: what follows counts only if it comes through TLS
+        if answer == b"N" and not protection.required:
+            return None
+        if answer == b"N":
+            raise ConnectionError(f"the server has no TLS, and sslmode={protection.sslmode} demands it")
+        if answer != b"S":
+            raise ssl.SSLError(0, "the server answered the request for TLS with an error")
+    tunnel = protection.tunnel(host)
+    received = b""
+    while not tunnel.shake(received):
+        sock.sendall(tunnel.owed())
+        received = _receive(sock, _HANDSHAKE_BYTES)
+    if direct and tunnel.session.selected_alpn_protocol() != POSTGRESQL:
+        raise ConnectionError("the server speaks TLS, but not PostgreSQL's protocol")
+    return tunnel  # the end of the handshake leaves with the first message
+
+
+def _receive(sock: socket.socket, count: int) -> bytes:
+    if not poll(sock, select.POLLIN, sock.gettimeout()):
+        raise TimeoutError("timed out")
+    if data := sock.recv(count):
+        return data
+    raise ConnectionError("the server closed the connection")
+
+
+class Carrier(NamedTuple):
+    sock: socket.socket
+    tunnel: Tunnel | None = None
+
+    def sealed(self, data: bytes) -> bytes:
+        return data if self.tunnel is None else self.tunnel.seal(data)
+
+    def end_point(self) -> bytes | None:
+        """What a login can be bound to."""
+        if self.tunnel is None:
+            return None
+        from txndb.tls.files import end_point
+
+        return end_point(self.tunnel.session.getpeercert(binary_form=True) or b"")
+
+    def close(self) -> None:
+        self.sock.close()

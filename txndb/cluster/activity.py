@@ -1,0 +1,117 @@
+"""Questions about sessions and locks between nodes (`txndb.sql.session.registry.Peers`).
+
+A node that does not answer is left out, with its sessions and the locks of the ranges it leads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, TypeVar
+
+import msgspec
+
+from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.messages import Member
+from txndb.encoding.keys import decode_table_prefix
+from txndb.errors import TxndbError, UnavailableError
+from txndb.ranges.lockitems import EXCLUSIVE
+from txndb.ranges.locks import LockTable
+from txndb.sql.catalog.activity import RowLocks, Survey
+from txndb.sql.session.registry import Sessions
+from txndb.txn.recovery import gather
+
+T = TypeVar("T")
+METHOD: Final = "sessions"
+CALL_TIMEOUT_US: Final = 2_000_000
+LOCKS_SEEN: Final = 256
+"""Of a transaction in a range, to tell in which tables it has any."""
+
+
+class Question(msgspec.Struct, frozen=True):
+    """For a survey, or with `process_id` a signal. Addresses change hands: it says whom it is for."""
+
+    cluster_id: bytes
+    to: int
+    process_id: int | None = None
+    terminate: bool = False
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class Surveyor:
+    """One node's."""
+
+    def __init__(self, node: NodeRole, sessions: Sessions) -> None:
+        self._node = node
+        self._sessions = sessions
+        sessions.peers = self
+
+    async def survey(self) -> Survey:
+        """Of all nodes."""
+        parts = await self._ask_all(Survey)
+        whole = self._own()
+        for part in parts:
+            whole.sessions += part.sessions
+            whole.locks += part.locks
+        return whole
+
+    async def signal(self, process_id: int, *, terminate: bool) -> bool:
+        """Signal a session of another node; whether there is one."""
+        return any(await self._ask_all(bool, process_id, terminate))
+
+    async def _ask_all(
+        self, answer: type[T], process_id: int | None = None, terminate: bool = False
+    ) -> list[T]:
+        node = self._node
+
+        async def ask(peer: Member) -> T | None:
+            question = _encode(Question(node.identity.cluster_id, peer.node, process_id, terminate))
+            try:
+                said = await node.body.transport.call(peer.address, METHOD, question, CALL_TIMEOUT_US)
+                return msgspec.msgpack.decode(said, type=answer)
+            except (TxndbError, msgspec.DecodeError):
+                return None
+
+        peers = [member for member in node.all_members() if member.node in node.live_peers]
+        return [one for one in await gather([ask(peer) for peer in peers]) if one is not None]
+
+    def on_call(self, payload: bytes) -> bytes:
+        """Another node's question."""
+        question = msgspec.msgpack.decode(payload, type=Question)
+        if (question.cluster_id, question.to) != (self._node.identity.cluster_id, self._node.node):
+            raise UnavailableError("another node is here now")
+        if question.process_id is None:
+            return _encode(self._own())
+        return _encode(self._sessions.signal_here(question.process_id, terminate=question.terminate))
+
+    def _own(self) -> Survey:
+        holders = [replica.leaseholder for replica in self._node.store.leaders()]
+        locks = [lock for holder in holders if holder is not None for lock in _locks_of(holder.locks)]
+        return Survey(self._sessions.states(), locks)
+
+    def on_time(self) -> None:
+        """Called about once a second."""
+        if self._sessions.somebody_is_stuck():
+            self._node.spawn(self._sessions.end_deadlocks(), "deadlocks")
+
+
+def _table_id(key: bytes) -> int:
+    place = decode_table_prefix(key)
+    return place[0] if place is not None else 0
+
+
+def _locks_of(table: LockTable) -> Iterator[RowLocks]:
+    for entry in table.entries.values():
+        held = [
+            *islice(entry.points.items(), LOCKS_SEEN),
+            *((s, m) for s, _, m in islice(entry.spans, LOCKS_SEEN)),
+        ]
+        for table_id, mode in dict.fromkeys((_table_id(key), mode) for key, mode in held):
+            if table_id:
+                yield RowLocks(entry.attempt, table_id, mode == EXCLUSIVE)
+    for waiter in table.waiters():
+        key, _, mode = waiter.items[-1]
+        blockers = tuple(entry.attempt for entry in table.blockers(waiter))
+        yield RowLocks(waiter.entry.attempt, _table_id(key), mode == EXCLUSIVE, blockers)

@@ -1,0 +1,302 @@
+"""A node's background work: ticks, liveness of gateways, recovery, meta index, replication, splits, GC, compaction.
+
+One periodic turn a kind of work, each bounded; what a leader does for its ranges stops when it leads no more. Nothing
+here is needed for correctness of a single answer – it is what keeps the cluster whole: rule K5 (drop what its gateway
+forgot), M7 (recover what it left prepared), M5 (finish decisions), the meta index, placement, closed
+timestamps (G15), splits by size, MVCC and outcome GC, log compaction (P3) and attesting (P6).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+
+from txndb.cluster.clocks.watch import ClockWatch
+from txndb.cluster.housekeeping.garbage import Collector
+from txndb.cluster.housekeeping.index import RangeIndex
+from txndb.cluster.housekeeping.split_queue import Growth
+from txndb.cluster.placement.placement import Placement
+from txndb.cluster.replicas.consistency import summing
+from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.messages import AliveQuery, AliveReply
+from txndb.errors import TxndbError, UnavailableError
+from txndb.ids import AttemptId, NodeId
+from txndb.limits import (
+    LEASES_HANDOVER_US,
+)
+from txndb.raft.types import ProposalDropped
+from txndb.ranges import api
+from txndb.ranges.leaseholder import Leaseholder
+from txndb.ranges.replica import Replica
+from txndb.ranges.state import DecisionRecord, Prepared
+from txndb.txn import recovery
+
+TICK_S = 0.05
+LIVENESS_S = 1.0
+GROWTH_S = 0.5
+DISK_S = 1.0
+DECISION_PATIENCE_US = 5_000_000
+RECOVERY_TIMEOUT_US = 30_000_000
+
+
+class Upkeep:
+    """The background work of one node."""
+
+    def __init__(self, node: NodeRole, placement: Placement) -> None:
+        self._node = node
+        self._placement = placement
+        self.index = RangeIndex(node)
+        self._recovering: dict[bytes, None] = {}
+        self._decisions_seen: dict[bytes, int] = {}
+        self._handles: dict[str, asyncio.TimerHandle] = {}
+        self._stopped = False
+        self._clock_watch = ClockWatch(node.body, node.clock)
+        self.heard_us = self._clock_watch.heard_us
+        self._comparing = False
+        self.growth = Growth(node)
+        self.garbage = Collector(node)
+        self._asked_us = 0
+        """When gateways were asked last which of their attempts live."""
+
+    def start(self) -> None:
+        """Begin."""
+        self._every("tick", TICK_S, self._tick)
+        self._every("liveness", LIVENESS_S, self._liveness)
+        self._every("growth", GROWTH_S, self.growth.turn)
+        self._every("compaction", self._node.options.raft.compact_every_us / 1e6, self._compact)
+        self._every("gc", self._node.options.gc_every_us / 1e6, self._collect)
+        self._every("disk", DISK_S, self._look_at_disk)
+
+    def stop(self) -> None:
+        """End; nothing is awaited."""
+        self._stopped = True
+        for handle in self._handles.values():
+            handle.cancel()
+
+    def _every(self, name: str, period_s: float, work: object) -> None:
+        loop = asyncio.get_running_loop()
+
+        def turn() -> None:
+            if self._stopped:
+                return
+            self._handles[name] = loop.call_later(period_s, turn)
+            work()  # type: ignore[operator]
+
+        self._handles[name] = loop.call_later(period_s, turn)
+
+    # -- time ----------------------------------------------------------------------------------------------
+
+    def _tick(self) -> None:
+        self._node.store.look_at_engine(TICK_S)
+        store = self._node.store
+        store.tick()
+        self._node.calls.sweep()
+        store.attest_when_idle()
+        self.index.on_tick()
+        self._placement.on_tick()
+
+    # -- liveness (K5, M7, M5) -----------------------------------------------------------------------------
+
+    def _liveness(self) -> None:
+        self._look_at_clock()
+        if not self._node.clock.within_bound():
+            self._transfer_all(self._clock_watch.serving)  # it serves nobody, but these may (T1)
+        elif not self._node.store.has_room:
+            self._transfer_all(self._clock_watch.serving)  # it takes no writes, but these do (P1)
+        now_us = self._node.body.time.monotonic_us()
+        late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
+        self._asked_us = now_us
+        self._placement.on_time()
+        if not self._placement.slumber.skips(self._node.store):
+            self._look_at_leaders(now_us, late=late)
+        self._node.sql.on_time()
+
+    def _look_at_leaders(self, now_us: int, *, late: bool) -> None:
+        leaders = list(self._node.store.leaders())
+        self._look_at_version(leaders)
+        for replica in leaders:
+            leaseholder = replica.leaseholder
+            if leaseholder is not None:
+                if leaseholder.locks.entries:
+                    self._ask_gateways(replica, leaseholder, now_us, late=late)
+                if leaseholder.state.decisions:
+                    self._finish_decisions(replica, now_us)
+                self._close_timestamp(replica, leaseholder)
+        self._placement.look_at(leaders)
+
+    def _close_timestamp(self, replica: Replica, leaseholder: Leaseholder) -> None:
+        if leaseholder.wants_closing() and self._node.version_in_use >= 3 and self._node.store.has_room:
+            with suppress(UnavailableError):
+                leaseholder.close_timestamp()
+            self._node.store.carry_out(replica)
+
+    def _look_at_version(self, leads: Iterable[Replica]) -> None:
+        if self._node.version.is_due() and any(replica.range_id == 1 for replica in leads):
+            self._node.spawn(self._node.version.keep_up(), "cluster version")
+
+    def _look_at_clock(self) -> None:
+        if self._node.clock_bound.is_outgrown():
+            self._node.spawn(self._node.clock_bound.keep_up(), "clock bound")
+        if not self._comparing:
+            self._node.spawn(self.compare_clocks(), "clock watch")
+
+    async def compare_clocks(self) -> None:
+        """The other members' clocks tell whether this one's source is wrong about it (T1)."""
+        node = self._node
+        self._comparing = True
+        try:
+            others = [member for member in node.all_members() if member.node != node.node]
+            await self._clock_watch.look(others, None if node.identity.left_host else node.options.host_id)
+            node.store.full_peers = set(self._clock_watch.full)
+            if (node.identity.cluster_id, node.node) in self._clock_watch.refused:
+                node.retire()
+        finally:
+            self._comparing = False
+
+    def _ask_gateways(self, replica: Replica, leaseholder: Leaseholder, now_us: int, *, late: bool) -> None:
+        node = self._node
+        queries: dict[tuple[NodeId, int], list[AttemptId]] = {}
+        ask, silent = leaseholder.gateways_to_ask(now_us, late=late)
+        for attempt in silent:
+            self._drop(replica, attempt)
+        for entry in ask:
+            gateway = (entry.txn.gateway, entry.txn.incarnation)
+            queries.setdefault(gateway, []).append(entry.attempt)
+        for (gateway_node, incarnation), attempts in queries.items():
+            query = AliveQuery(replica.range_id, incarnation, attempts)
+            if gateway_node == node.node:
+                self.on_alive(self.who_lives(query))
+            else:
+                node.send(gateway_node, query)
+
+    def who_lives(self, query: AliveQuery) -> AliveReply:
+        """Which of these attempts this node is still the gateway of (K5)."""
+        mine = self._node.transactions if query.incarnation == self._node.incarnation else {}
+        alive = [attempt for attempt in query.attempts if attempt in mine]
+        ended = [attempt for attempt in query.attempts if attempt not in mine]
+        return AliveReply(query.range_id, query.incarnation, alive, ended)
+
+    def on_alive(self, reply: AliveReply) -> None:
+        """A gateway said which of its attempts live."""
+        slot = self._node.store.slots.get(reply.range_id)
+        leaseholder = slot.replica.leaseholder if slot is not None else None
+        if slot is None or leaseholder is None or not leaseholder.serving:
+            return
+        now_us = self._node.body.time.monotonic_us()
+        for attempt in reply.alive:
+            leaseholder.on_alive(attempt, now_us)
+        for attempt in reply.ended:
+            self._drop(slot.replica, attempt)
+
+    def _drop(self, replica: Replica, attempt: AttemptId) -> None:
+        record = self._node.store.drop_dead(replica, attempt)
+        if record is not None and attempt not in self._recovering:
+            self._recovering[attempt] = None
+            parts = record.parts.values()  # now: a split takes them from the record
+            own = (min(part[0][0] for part in parts), max(part[-1][0] for part in parts))
+            self._node.spawn(self._recover(record, own), f"recover {attempt.hex()}")
+
+    async def _recover(self, record: Prepared, own: recovery.SpanPair) -> None:
+        """Ask the anchor, bring the attempt to its end (M7). Tried again by the next liveness turn if it fails."""
+        attempt = record.txn.attempt
+        sender = self._node.sender
+        deadline_us = sender.deadline_us(RECOVERY_TIMEOUT_US)
+        try:
+            await recovery.recover(sender, attempt, record.anchor, own, deadline_us)
+        except UnavailableError as error:
+            self._node.body.event(f"recovery of {attempt.hex()} waits: {error.message}")
+        finally:
+            self._recovering.pop(attempt, None)
+
+    def _finish_decisions(self, replica: Replica, now_us: int) -> None:
+        """Decisions whose gateway does not finish them are finished here; doing it twice is harmless (M5)."""
+        state = replica.state
+        if state is None:
+            return
+        for attempt, decision in list(state.decisions.items()):
+            seen_us = self._decisions_seen.setdefault(attempt, now_us)
+            if now_us - seen_us > DECISION_PATIENCE_US and attempt not in self._recovering:
+                self._recovering[attempt] = None
+                self._node.spawn(self._finish(decision), f"finish {attempt.hex()}")
+        if len(self._decisions_seen) > 1000:
+            self._decisions_seen.clear()
+
+    async def _finish(self, decision: DecisionRecord) -> None:
+        sender = self._node.sender
+        spans = recovery.unflatten(decision.participants)
+        deadline_us = sender.deadline_us(RECOVERY_TIMEOUT_US)
+        try:
+            await recovery.finish_decided(
+                sender, decision.attempt, decision.anchor, decision.at, spans, (b"", b""), deadline_us
+            )
+        except UnavailableError as error:
+            self._node.body.event(f"resolving {decision.attempt.hex()} waits: {error.message}")
+        finally:
+            self._recovering.pop(decision.attempt, None)
+            self._decisions_seen.pop(decision.attempt, None)
+
+    # -- garbage -------------------------------------------------------------------------------------------
+
+    def _collect(self) -> None:
+        """Begin a round, if the last one is over (rules M6, S1's threshold)."""
+        self._node.spawn(self.garbage.collect(), "garbage")
+        if any(replica.range_id == 1 for replica in self._node.store.leaders()):
+            self._node.spawn(self._node.sql.collect_garbage(), "dropped tables")
+
+    def _compact(self) -> None:
+        self._node.spawn(self._node.store.compact(), "compact")
+
+    def _look_at_disk(self) -> None:
+        self._node.spawn(self._node.store.look_at_disk(), "disk")
+
+    # -- draining ------------------------------------------------------------------------------------------
+
+    async def hand_over_leases(self) -> None:
+        """Ask a live replica of each led range to take over; wait until they have, or the bound is over."""
+        node = self._node
+        deadline_us = node.body.time.monotonic_us() + LEASES_HANDOVER_US
+        while node.body.time.monotonic_us() < deadline_us:
+            # Nodes that stop together would pass their leases to and fro.
+            unable = {one for one, report in self._placement.roster.reports.items() if not report.able}
+            if not self._transfer_all((self._clock_watch.serving or node.live_peers).keys() - unable):
+                return
+            await asyncio.sleep(TICK_S)
+
+    def _transfer_all(self, able: Collection[NodeId]) -> int:
+        """Ask a live replica of each led range, at one of these nodes, to take over; how many were asked."""
+        waiting = 0
+        for slot in list(self._node.store.slots.values()):
+            replica, state = slot.replica, slot.replica.state
+            if replica.leaseholder is None:
+                continue
+            live = self._node.live_peers
+            nodes = state.descriptor.nodes() if state is not None else ()
+            targets = [node for node in nodes if node in live and node in able]
+            if targets:
+                waiting += 1
+                self._transfer(replica, targets)
+        return waiting
+
+    def _transfer(self, replica: Replica, targets: list[NodeId]) -> None:
+        state = replica.state
+        if state is None:
+            return
+        target = targets[self._node.body.rand.randrange(len(targets))]
+        try:
+            self._node.store.handle(replica.range_id, api.TransferLease(state.descriptor.start, target), None)
+        except ProposalDropped:
+            return  # another transfer is under way: the next turn sees what came of it
+        except TxndbError as error:
+            self._node.body.event(f"lease of range {replica.range_id}: {error.message}")
+
+    # -- comparing replicas --------------------------------------------------------------------------------
+
+    def digests(self) -> dict[int, tuple[int, bytes]]:
+        """(applied index, SHA-256 over the whole replicated state) of each range held here."""
+        states = [slot.replica.state for _, slot in sorted(self._node.store.slots.items())]
+        return {
+            one.range_id: (one.applied_index, [*summing(one.pairs())][-1])
+            for one in states
+            if one is not None
+        }

@@ -1,0 +1,198 @@
+"""How a node's ranges grow: they are split when they have outgrown their size.
+
+Sizes are those of the pairs themselves, as a snapshot carries them; what they take on disk says little about that. They
+are found by walking, a little at a time and one range after the other, and remembered until as much again was written.
+
+Before cluster version 3 there is no placement (`txndb.cluster.placement`), and ranges get their first replicas here:
+1. A range gets another replica only when its size is known, and small enough for a snapshot.
+2. One newcomer at a time gets its first snapshot from here. It is a voter at once, and without it a group of two
+   commits nothing: should it be lost before it has its data, one range waits for it, not all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Final
+
+from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
+from txndb.cluster.replicas.quiescence import Slumber
+from txndb.cluster.role import NodeRole
+from txndb.encoding.keys import META_END, decode_data_key
+from txndb.errors import UnavailableError
+from txndb.ids import NodeId, RangeId
+from txndb.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
+from txndb.raft.types import NotLeader, ProposalDropped
+from txndb.ranges import api
+from txndb.ranges.descriptor import node_of
+from txndb.ranges.replica import Replica
+from txndb.ranges.state import RangeState
+
+STEP_PAIRS: Final = 4_096
+STEP_BYTES: Final = 1024 * 1024
+"""So much is weighed in one step of the loop."""
+STEP_PAUSE_S: Final = 0.01
+WAITING_BYTES_MAX: Final = 2 * RANGE_BYTES_SPLIT
+"""A range that has grown by so much more is split whoever works there."""
+SNAPSHOT_BYTES_MAX: Final = 16 * RANGE_BYTES_SPLIT
+"""What a program takes that does not speak version 3."""
+MARKS: Final = 16
+"""Places within the size of a range at which it may be split."""
+
+
+class Growth:
+    """The sizes and replicas of the ranges that one node leads."""
+
+    def __init__(self, node: NodeRole) -> None:
+        self._node = node
+        self._slumber = Slumber()
+        self._zones = node.policy
+        self._weighing = False
+        self._newcomer: tuple[Replica, NodeId] | None = None
+        """Who was added last, and to which range."""
+
+    def turn(self) -> None:
+        """Begin what is due: weighing, and one more replica."""
+        if self._slumber.skips(self._node.store):
+            return
+        short: list[tuple[int, int, Replica]] = []
+        due = False
+        for replica in self._node.store.leaders():
+            state = replica.state
+            if state is None:
+                continue
+            if state.unweighed_bytes >= 0:
+                due = due or self._may_split(replica)
+            elif len(state.descriptor.replicas) < REPLICATION_FACTOR and self._node.version_in_use < 3:
+                # Pairs first: a group of two lives with no loss at all. Range 1 last among equals: while it waits for a
+                # newcomer nobody else can join.
+                short.append((-len(state.descriptor.replicas), -replica.range_id, replica))
+        if due and not self._weighing:
+            self._weighing = True
+            self._node.spawn(self._weigh_all(), "sizes")
+        for _, _, replica in sorted(short, key=lambda each: each[:2]):
+            if not self._newcomer_has_its_data() or self._add_replica(replica):
+                return
+
+    # -- replicas ------------------------------------------------------------------------------------------
+
+    def _newcomer_has_its_data(self) -> bool:
+        if self._newcomer is None:
+            return True
+        replica, node = self._newcomer
+        if replica.leaseholder is not None and node in self._node.live_peers:
+            if any(peer.match == 0 and node_of(peer.replica) == node for peer in replica.raft.status().peers):
+                return False
+        self._newcomer = None
+        return True
+
+    def _add_replica(self, replica: Replica) -> bool:
+        """Whether a live node that holds nothing of the range is to hold it from now on."""
+        node, state = self._node, replica.state
+        if state is None or state.weight_bytes > SNAPSHOT_BYTES_MAX // 2:
+            return False
+        held = state.descriptor.nodes()
+        # A voter that cannot answer yet would keep its own admission from being committed.
+        able = [peer for peer in node.live_peers if peer in node.introduced and peer not in held]
+        peer = min(able, default=None)
+        if peer is None or any(each != node.node and each not in node.live_peers for each in held):
+            return False
+        with contextlib.suppress(NotLeader, ProposalDropped):
+            # Leads no more, or the previous change is not committed yet: the next turn sees.
+            node.store.handle(replica.range_id, api.AddReplica(state.descriptor.start, peer), None)
+        if not any(node_of(voter) == peer for voter in replica.raft.config.voters):
+            return False
+        self._newcomer = (replica, peer)
+        return True
+
+    # -- sizes ---------------------------------------------------------------------------------------------
+
+    async def _weigh_all(self) -> None:
+        try:
+            while (replica := self._next_due()) is not None and replica.state is not None:
+                await self.weigh(replica.state)
+        finally:
+            self._weighing = False
+
+    def _next_due(self) -> Replica | None:
+        leaders = self._node.store.leaders()
+        due = (r for r in leaders if r.state is not None and r.state.unweighed_bytes >= 0)
+        return next((replica for replica in due if self._may_split(replica)), None)
+
+    def _may_split(self, replica: Replica) -> bool:
+        """Whether it is time to look at a range that has grown. The right half's first leader may be another node, and
+        whoever holds locks there begins anew: of transactions that have worked for long the end is waited for."""
+        leaseholder, state = replica.leaseholder, replica.state
+        if leaseholder is None or state is None or state.unweighed_bytes >= WAITING_BYTES_MAX:
+            return True
+        return not leaseholder.is_at_long_work()
+
+    def on_policy(self) -> None:
+        """Ranges that may be too large for their zones now are weighed again."""
+        for slot in self._node.store.slots.values():
+            state = slot.replica.state
+            if state is not None and self._zones.zone_at(
+                state.descriptor.start
+            ).range_max_bytes > self._bytes_max(state):
+                state.unweighed_bytes = 0
+        self._zones = self._node.policy
+
+    def _bytes_max(self, state: RangeState) -> int:
+        return self._node.policy.zone_at(state.descriptor.start).range_max_bytes
+
+    async def weigh(self, state: RangeState) -> None:
+        """Find a range's size, and split it if that is too large; its halves are weighed again."""
+        bytes_max = self._bytes_max(state)
+        size, cut = await self._measure(state, bytes_max)
+        if size > bytes_max and cut is not None:
+            await self.split(cut, loose=True)
+            return
+        # A row whose versions are too large together cannot be split: it is not walked again before it has doubled.
+        rest = size if size > bytes_max else max(bytes_max - size, bytes_max // 8)
+        state.weight_bytes, state.size_bytes, state.unweighed_bytes = size, size, -rest
+
+    async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, bytes | None]:
+        """A range's bytes, or enough of them to split it; the user key nearest to their middle. All versions of a row
+        stay together, and the index of ranges stays whole."""
+        above = max(state.descriptor.start, META_END)
+        marks: list[tuple[int, bytes]] = []
+        size, mark_at, pause_at = 0, bytes_max // MARKS, STEP_BYTES
+        for count, (key, value) in enumerate(self._node.engine.iterate(*state.spans()[-1]), 1):
+            if size >= mark_at:
+                user_key = decode_data_key(key)[0]
+                if user_key > above:
+                    above = user_key
+                    marks.append((size, user_key))
+                    mark_at = (len(marks) + 1) * bytes_max // MARKS
+                    if size > 2 * bytes_max:
+                        break
+            size += len(key) + len(value)
+            if size > pause_at or not count % STEP_PAIRS:
+                pause_at = size + STEP_BYTES
+                await asyncio.sleep(STEP_PAUSE_S)
+        nearest = min(marks, key=lambda mark: abs(mark[0] - size // 2), default=None)
+        return size, nearest[1] if nearest is not None else None
+
+    async def split(self, cut: bytes, *, loose: bool = False) -> None:
+        """Make `cut` the start of a range. `loose`: a border that is new may be merged away again."""
+        node = self._node
+        deadline_us = node.sender.deadline_us()
+        if (await node.sender.route(cut, deadline_us)).start == cut:
+            found = (await node.sender.describe(cut, deadline_us, measure=False)).descriptor
+            if found.start == cut and (loose or not found.loose):
+                return
+        right_id = await self._new_range_id()
+        while True:
+            request = api.SplitAt(cut, right_id, loose and node.version_in_use >= 3)
+            response = await node.sender.send(cut, request, deadline_us)
+            if isinstance(response, api.Ok):
+                return
+            if not isinstance(response, api.Moved):
+                raise UnavailableError(f"the leaseholder answered {type(response).__name__} to a split")
+            if any(right_id <= one.swallowed_max for one in response.descriptors):
+                right_id = await self._new_range_id()
+
+    async def _new_range_id(self) -> RangeId:
+        """Above all that are known: the counter may have lost commits in a recovery (G13)."""
+        known = (max(one.range_id, one.swallowed_max) for one in self._node.sender.cache.descriptors())
+        return RangeId(await take_number(self._node, NEXT_RANGE_KEY, max(known, default=1) + 1))

@@ -1,0 +1,192 @@
+"""Changes the replicas of the ranges that one node leads: a learner first, then one joint change (G4, G10, G11).
+
+    choose --> add a learner --> it has caught up --> choose again, with it alone --> joint --> Raft leaves that
+                             '-> its node is gone, or it is of no use any more --> drop it
+
+The descriptor says how far a change is, so whoever leads next finishes it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from txndb.cluster.placement.allocator import Change, Reason, View, change_towards, choose_change, views_of
+from txndb.cluster.placement.store_pool import Roster
+from txndb.cluster.policy import Zone
+from txndb.cluster.role import NodeRole
+from txndb.errors import UnavailableError
+from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.raft.types import Config
+from txndb.ranges.descriptor import SEQUENCE_MAX, RangeDescriptor, make_replica_id, node_of
+from txndb.ranges.replica import Replica
+
+CHANGES_MAX: Final = 2
+"""At a time, so that one that takes long does not keep a repair waiting; of those for balance, one."""
+LEARNER_PATIENCE_US: Final = 8_000_000
+"""A learner's node may be silent for so long: its snapshot can go on afterwards."""
+BALANCE_EVERY_US: Final = 900_000
+"""The reports that the next choice rests on must show the last one."""
+SEQUENCES_SPARED: Final = 1_000
+"""The last ids of a range's replicas are kept for changes that are needed."""
+SHUNNED_US: Final = 250_000
+DOUBLINGS_MAX: Final = 14
+"""Each learner uses an id up. So a node that keeps failing as one, because the copy fills its disk perhaps, is passed
+over for ever longer: up to about an hour, or until it is restarted."""
+
+
+class Mover:
+    """One node's."""
+
+    def __init__(self, node: NodeRole, roster: Roster) -> None:
+        self._node = node
+        self._roster = roster
+        self.changing: dict[RangeId, Replica] = {}
+        self.queue: list[tuple[Replica, Change]] = []
+        """What was due at the last survey and had to wait, in order."""
+        self.wishes: dict[RangeId, tuple[NodeId, ...]] = {}
+        """Where some ranges are to be, whatever the balance."""
+        self.changed_count = 0
+        self._ended_us = 0
+        self._failures: dict[tuple[NodeId, int], tuple[int, int]] = {}
+        """By node and incarnation: how many learners failed in a row, and until when it gets no other."""
+
+    def survey(self, leaders: list[Replica]) -> None:
+        """Look at all ranges, and begin what is most urgent."""
+        views = self._roster.views()
+        for process, (_, until_us) in self._failures.items():
+            if until_us > self._node.body.time.monotonic_us() and process == self._process(process[0]):
+                views[process[0]].takes = False
+        alike: dict[tuple[tuple[NodeId, ...], Zone], Change | None] = {}
+        due: list[tuple[tuple[int, ...], Replica, Change]] = []
+        for replica in leaders:
+            holder = replica.leaseholder
+            if holder is None or replica.range_id in self.changing or not holder.may_change():
+                continue
+            here = holder.state.descriptor
+            if here.is_changing:
+                self.changing[here.range_id] = replica
+                continue
+            nodes = here.nodes()
+            kind = (nodes, self._node.policy.zone_at(here.start))
+            if kind not in alike:
+                alike[kind] = self._choose(
+                    here, views, [one for one in views.values() if one.node not in nodes]
+                )
+            if change := self._wished(here, views, alike[kind]):
+                due.append((_urgency(here, change, views), replica, change))
+        self.queue = []
+        for _, replica, change in sorted(due, key=lambda each: each[0]):
+            if self._may_begin(replica, change, views):
+                self._begin(replica, change)
+            else:
+                self.queue.append((replica, change))
+
+    def _choose(self, here: RangeDescriptor, views: dict[NodeId, View], others: list[View]) -> Change | None:
+        policy = self._node.policy
+        # Of equals the first goes, and that should not be the leader.
+        voters = sorted(views_of(here.nodes(), views), key=lambda one: one.node == self._node.node)
+        return choose_change(voters, others, policy.zone_at(here.start), balance=policy.settings.rebalance)
+
+    def _wished(
+        self, here: RangeDescriptor, views: dict[NodeId, View], chosen: Change | None
+    ) -> Change | None:
+        wish = self.wishes.get(here.range_id)
+        if wish is None or (chosen is not None and chosen.reason <= Reason.DECOMMISSION):
+            return chosen
+        return change_towards(views_of(here.nodes(), views), views_of(wish, views), self._node.node)
+
+    def _may_begin(self, replica: Replica, change: Change, views: dict[NodeId, View]) -> bool:
+        holder = replica.leaseholder
+        if holder is None or not replica.raft.is_settled() or len(self.changing) >= CHANGES_MAX:
+            return False
+        left = SEQUENCE_MAX - holder.state.descriptor.next_sequence
+        if change.reason < Reason.MERGE:
+            return left >= 0 or not change.add
+        if (
+            self.changing
+            or left < SEQUENCES_SPARED
+            or views[change.add].receiving
+            or holder.is_at_long_work()
+        ):
+            return False
+        rested = self._node.body.time.monotonic_us() - self._ended_us > BALANCE_EVERY_US
+        # Balance would pull apart what a merge brings together.
+        return change.reason is Reason.MERGE or (
+            rested and not self.wishes and not self._roster.aligned_by_others()
+        )
+
+    def _begin(self, replica: Replica, change: Change) -> None:
+        assert replica.state is not None
+        here = replica.state.descriptor
+        self.changing[here.range_id] = replica
+        if change.add:
+            self._propose(
+                replica, Config(here.config.voters, (), (make_replica_id(change.add, here.next_sequence),))
+            )
+        else:
+            self._exchange(replica, change, ())
+
+    def go_on(self) -> bool:
+        """Take the next step of the changes under way; whether one has ended."""
+        count = len(self.changing)
+        for range_id, replica in list(self.changing.items()):
+            holder, raft = replica.leaseholder, replica.raft
+            if holder is not None and (not raft.is_settled() or raft.config.outgoing):
+                continue
+            if holder is None or not raft.config.learners:
+                del self.changing[range_id]
+                self._ended_us = self._node.body.time.monotonic_us()
+            elif holder.may_change():
+                self._promote(replica, holder.state.descriptor, raft.config.learners[0])
+        return len(self.changing) < count
+
+    def _promote(self, replica: Replica, here: RangeDescriptor, learner: ReplicaId) -> None:
+        views = self._roster.views()
+        (view,) = views_of([node_of(learner)], views)
+        if not view.live and not view.dead and self._roster.silent_us(view.node) < LEARNER_PATIENCE_US:
+            return
+        change = self._wished(here, views, self._choose(here, views, [view]))
+        if change is None or change.add != view.node:
+            if self._propose(replica, Config(here.config.voters)) and view.live and not view.takes:
+                self._shun(self._process(view.node))
+        elif replica.raft.may_promote(learner):
+            self._failures.pop(self._process(view.node), None)
+            self._exchange(replica, change, (learner,))
+
+    def _process(self, node: NodeId) -> tuple[NodeId, int]:
+        return node, next((one.incarnation for one in self._node.all_members() if one.node == node), 0)
+
+    def _shun(self, process: tuple[NodeId, int]) -> None:
+        count = min(self._failures.get(process, (0, 0))[0] + 1, DOUBLINGS_MAX)
+        self._failures[process] = count, self._node.body.time.monotonic_us() + (SHUNNED_US << count)
+
+    def _exchange(self, replica: Replica, change: Change, added: tuple[ReplicaId, ...]) -> None:
+        old = replica.raft.config.voters
+        new = tuple(sorted([*added, *(voter for voter in old if node_of(voter) != change.remove)]))
+        if self._propose(replica, Config(new, old)):
+            self.changed_count += 1
+            self._node.body.event(
+                f"range {replica.range_id}: {describe(change)} ({change.reason.name.lower()})"
+            )
+
+    def _propose(self, replica: Replica, config: Config) -> bool:
+        """False if it leads no more, or hands over: the next turn sees."""
+        with suppress(UnavailableError):
+            replica.reconfigure(config)
+        self._node.store.carry_out(replica)
+        return replica.raft.config == config
+
+
+def _urgency(here: RangeDescriptor, change: Change, views: dict[NodeId, View]) -> tuple[int, ...]:
+    """Fewest live voters first. But a pair comes before a single one: it is stopped by the loss of either node."""
+    live = sum(one.live for one in views_of(here.nodes(), views))
+    gap = views[change.add].replicas - views[change.remove].replicas if change.reason is Reason.BALANCE else 0
+    return change.reason, 0 if len(here.replicas) == 2 else live, gap, here.generation
+
+
+def describe(change: Change) -> str:
+    """For people."""
+    if change.add and change.remove:
+        return f"a replica moves from node {change.remove} to node {change.add}"
+    return f"node {change.add} gets a replica" if change.add else f"node {change.remove} loses its replica"

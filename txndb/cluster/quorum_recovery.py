@@ -1,0 +1,173 @@
+"""Makes a replica of a stopped node the whole of its range, when the other voters are lost for good (G13).
+
+This never happens by itself: what the lost nodes committed without this replica is gone. All that its log holds is
+applied, since any of it may have been acknowledged. Term and generation leap, to outrank whatever is remembered of the
+range elsewhere, and the lost nodes are refused for ever. It may be interrupted and repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from txndb.cluster.environment import Body
+from txndb.cluster.identity import load_identity, load_members
+from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_policy
+from txndb.cluster.policy import Policy, Stage
+from txndb.cluster.replicas.opening import open_log, reconcile_store
+from txndb.encoding.keys import META, META_END
+from txndb.errors import StoreError
+from txndb.ids import NodeId, RangeId, Timestamp
+from txndb.limits import APPLY_BYTES_MAX
+from txndb.raft import quorum
+from txndb.raft.types import KIND_CONFIG, Config
+from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.ranges.leaseholder import NEWEST
+from txndb.ranges.state import RangeState, Verdict
+from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, encode_counter
+from txndb.storage import mvcc
+from txndb.storage.engine import Engine, WriteBatch
+from txndb.txn.routing import decode_descriptor
+
+LEAP: Final = 1_000_000
+SEQUENCES_LEFT_OUT: Final = 16
+NUMBERS_LEFT_OUT: Final = {NEXT_ID_KEY: 1_000_000, ROWID_KEY: 1 << 40}
+"""Other ranges may hold rows under numbers whose taking was lost. Were these given out again, a new table would show a
+lost one's rows, and a new row would take the hidden key of an old one."""
+
+
+class Finding(NamedTuple):
+    """A range without a quorum, as this store has it."""
+
+    descriptor: RangeDescriptor
+    newest_ts: Timestamp
+    """Later commits may be missing."""
+    unapplied_count: int
+    prepared_count: int
+    left_because: str
+    """Why it is not recovered here; empty if it is."""
+
+
+class Salvage:
+    """Of one store. `chosen`: only these ranges, even where another node should have them. All of it blocks."""
+
+    def __init__(
+        self, body: Body, engine: Engine, lost: Collection[NodeId], chosen: Collection[int] = ()
+    ) -> None:
+        identity = load_identity(engine)
+        if identity is None:
+            raise StoreError("the directory holds no node's data")
+        if identity.version < 3:
+            raise StoreError("recovery needs cluster version 3", hint="Restore a backup into a new cluster.")
+        self._policy = stored_policy(engine) or Policy()
+        others = {*(member.node for member in load_members(engine)), *self._policy.stages} - {identity.node}
+        if strangers := sorted(set(lost) - others):
+            known = ", ".join(map(str, sorted(others))) or "none"
+            raise StoreError(
+                f"node {strangers[0]} cannot be lost: this is node {identity.node}, the others are {known}"
+            )
+        self.node = identity.node
+        self._engine, self._chosen = engine, chosen
+        self._lost = {*lost, *(one for one, stage in self._policy.stages.items() if stage >= Stage.REFUSED)}
+        self._log = open_log(body, identity.store_id, create=False)
+        self._settle()
+
+    def close(self) -> None:
+        """The engine is its caller's."""
+        self._log.close()
+
+    def findings(self) -> list[Finding]:
+        """Changes nothing."""
+        index, found = self._index(), []
+        for range_id, replica_id in self._log.replicas():
+            state = RangeState.load(self._engine, RangeId(range_id))
+            if state is not None and not self._has_quorum(self._config_of(state)):
+                unapplied = self._log.replica(range_id, replica_id).last_index() - state.applied_index
+                why = self._why_not(state.descriptor, index)
+                found.append(
+                    Finding(state.descriptor, state.max_applied_ts, unapplied, len(state.prepares), why)
+                )
+        return found
+
+    def elsewhere(self) -> list[RangeDescriptor]:
+        """Ranges without a quorum that have no state here, as far as this store knows of them."""
+        lost = (one for one in self._index() if not self._has_quorum(one.config))
+        return [one for one in lost if RangeState.load(self._engine, one.range_id) is None]
+
+    def recover(self) -> list[RangeId]:
+        """Do it; a split in the rest of a log brings another range to recover."""
+        batch = WriteBatch()
+        stages = {one: max(self._policy.stage(one), Stage.REFUSED) for one in sorted(self._lost)}
+        batch.put(COPY_KEY, encode_policy(replace(self._policy, stages=self._policy.stages | stages)))
+        self._engine.write(batch)
+        done: list[RangeId] = []
+        while due := [one.descriptor for one in self.findings() if not one.left_because]:
+            # From left to right: a merge in a log must find its right range as it was frozen.
+            for descriptor in sorted(due, key=lambda one: one.start):
+                if (state := RangeState.load(self._engine, descriptor.range_id)) is not None:
+                    self._take_over(state)
+                    done.append(descriptor.range_id)
+            self._settle()
+        return done
+
+    def _config_of(self, state: RangeState) -> Config:
+        """The one in force (G2)."""
+        log = self._log.replica(state.range_id, state.replica_id)
+        rest = log.entries(state.applied_index + 1, log.last_index() + 1)
+        later = [Config.decode(entry.data) for entry in rest if entry.kind == KIND_CONFIG]
+        return later[-1] if later else state.descriptor.config
+
+    def _has_quorum(self, config: Config) -> bool:
+        return quorum.holds(config, lambda voter: node_of(voter) not in self._lost)
+
+    def _index(self) -> list[RangeDescriptor]:
+        """The meta index, if it has a replica here."""
+        found: list[RangeDescriptor] = []
+        start: bytes | None = META
+        while start is not None:
+            page = mvcc.scan(self._engine, start, META_END, NEWEST, limit=1000, bytes_max=APPLY_BYTES_MAX)
+            found += [decode_descriptor(row) for _, row in page.rows]
+            start = page.resume_key
+        return found
+
+    def _why_not(self, here: RangeDescriptor, index: list[RangeDescriptor]) -> str:
+        for other in index:
+            if other.generation > here.generation and other.overlaps(here) and self._has_quorum(other.config):
+                return f"this replica is out of date, and range {other.range_id} lives on with its keys"
+        if self._chosen:
+            return "" if here.range_id in self._chosen else "it was not chosen"
+        first = min(set(map(node_of, here.config.electorate)) - self._lost, default=self.node)
+        return "" if first == self.node else f"node {first} has it too, and only one may recover it"
+
+    def _take_over(self, state: RangeState) -> None:
+        log = self._log.replica(state.range_id, state.replica_id)
+        term, _, commit = log.hard_state()
+        log.set_hard_state(term + LEAP, 0, commit)
+        self._flush()
+        while state.applied_index < log.last_index():
+            effects = state.apply(log.entries(state.applied_index + 1, log.last_index() + 1, APPLY_BYTES_MAX))
+            if effects[-1].verdict is Verdict.NO_NEIGHBOUR:
+                raise StoreError(f"range {state.range_id} was merged with one that this store does not hold")
+        alone = state.descriptor.with_config(Config((state.replica_id,)))
+        batch = WriteBatch()
+        for key, count in NUMBERS_LEFT_OUT.items():
+            if alone.contains(key):
+                stored, _ = mvcc.get(self._engine, key)
+                taken = decode_counter(stored) if stored else 0
+                mvcc.put(batch, key, state.max_applied_ts, encode_counter(taken + count))
+        sequence = alone.next_sequence + SEQUENCES_LEFT_OUT
+        state.redescribe(batch, replace(alone, generation=alone.generation + LEAP, next_sequence=sequence))
+        self._engine.write(batch)
+
+    def _settle(self) -> None:
+        self._engine.sync()
+        reconcile_store(self._engine, self._log)
+        self._engine.sync()
+        self._flush()
+
+    def _flush(self) -> None:
+        if (pending := self._log.begin_flush()) is not None:
+            pending.run()
+            self._log.end_flush(pending)

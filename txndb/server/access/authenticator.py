@@ -1,0 +1,117 @@
+"""Deciding whether a client is who it says, for the SQL port and the http port.
+
+Invariant: before its proof a client cannot tell a role that is missing, has no password or an expired one from one
+whose password it does not know. The log can. What a role may do afterwards is the session's business.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Awaitable, Callable
+
+from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.server.access.rules import Client, Rule
+from txndb.server.access.throttle import Brake
+from txndb.server.logs import Seldom, quoted
+from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
+from txndb.sql.session.logins import Login
+
+
+class WrongPassword(SqlError):
+    """`reason` is for the log alone."""
+
+    def __init__(self, user: str, reason: str) -> None:
+        super().__init__("28P01", f'password authentication failed for user "{user}"')
+        self.reason = reason
+
+
+async def _nobody(name: str) -> None:
+    """For a server that knows no roles."""
+
+
+class Gate:
+    """`secret`: the same on all nodes and unknown to strangers. `tells_all`: also successes are logged."""
+
+    def __init__(
+        self,
+        rules: Callable[[], list[Rule]],
+        find: Callable[[str], Awaitable[Login | None]] = _nobody,
+        event: Callable[[str], None] = lambda _: None,
+        secret: bytes = b"",
+        *,
+        tells_all: bool = False,
+    ) -> None:
+        self._rules = rules
+        self.find = find
+        self.event = event
+        self._secret = secret
+        self._tells_all = tells_all
+        self._brake = Brake()
+        self._seldom = Seldom()
+        self.refusals = 0
+
+    async def method_for(self, client: Client, *, may_trust: bool = True) -> str:
+        """`trust` or `cert` if the client is in, `password` if it has yet to prove one. Else 28000."""
+        rule = await self._rule_for(client)
+        method = "cert-or-scram" if rule.method == "trust" and not may_trust else rule.method
+        named = client.certified == client.user
+        if (rule.clientcert or method == "cert") and client.certified is None:
+            raise sql_error("28000", "connection requires a valid client certificate")
+        if (rule.clientcert == "verify-full" or method == "cert") and not named:
+            raise sql_error("28000", f'certificate authentication failed for user "{client.user}"')
+        if method in ("cert", "cert-or-scram") and named:
+            return "cert"
+        return "trust" if method == "trust" else "password"
+
+    async def _rule_for(self, client: Client) -> Rule:
+        rules = self._rules()
+        login = await self.find(client.user) if any(rule.needs_memberships for rule in rules) else None
+        member_of = login.member_of if login else frozenset()
+        rule = next((rule for rule in rules if rule.fits(client, member_of)), None)
+        if rule is not None and rule.method != "reject":
+            return rule
+        raise sql_error(
+            "28000",
+            f"{'pg_hba.conf rejects connection' if rule else 'no pg_hba.conf entry'} for "
+            f'host "{client.host}", user "{client.user}", database "{client.database}", '
+            f"{'SSL' if client.encrypted else 'no'} encryption",
+        )
+
+    def verifier_of(self, user: str, login: Login | None) -> Verifier:
+        """The role's, or one that looks like it and fits no password."""
+        if login is not None and login.verifier is not None:
+            return login.verifier
+        salt = hmac.digest(self._secret, user.encode(), "sha256")[:SALT_BYTES]
+        return Verifier(ITERATIONS, salt, bytes(32), bytes(32))
+
+    async def judge(self, client: Client, login: Login | None, *, proved: bool) -> None:
+        """The verdict on a password, when the brake allows one."""
+        if login is None or login.verifier is None:
+            reason = "the role has no password" if login else "no such role"
+        else:
+            reason = "wrong password" if not proved else "the password has expired" if login.expired else ""
+        await self._brake.hold(client.host, client.user, right=not reason)
+        if reason:
+            raise WrongPassword(client.user, reason)
+
+    def tls_failed(self, port: str, host: str, reason: str) -> None:
+        if self._seldom.is_due((port, host, reason)):
+            self.event(f"audit: TLS failed port={port} host={host} reason={quoted(reason)}")
+
+    def admitted(self, port: str, client: Client, method: str) -> None:
+        if self._tells_all:
+            self.event(f"audit: login {_described(port, client)} method={method}")
+
+    def refused(self, port: str, client: Client, error: TxndbError) -> None:
+        self.refusals += 1
+        reason = error.reason if isinstance(error, WrongPassword) else error.message
+        self.event(
+            f"audit: login refused {_described(port, client)} sqlstate={error.code} reason={quoted(reason)}"
+        )
+
+
+def _described(port: str, client: Client) -> str:
+    return (
+        f"port={port} user={quoted(client.user)} database={quoted(client.database)} "
+        f"host={client.host} tls={'on' if client.encrypted else 'off'}"
+    )

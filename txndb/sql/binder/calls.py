@@ -1,0 +1,221 @@
+"""Binding of calls of the functions and procedures that users made, and of those whose result is of a row's type."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.sql.binder.coerce import coerce, type_display
+from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.binder.domains import domain_of
+from txndb.sql.binder.fields import field_at
+from txndb.sql.binder.functions import CATALOG_ROWS
+from txndb.sql.binder.overloads import Overload, choose_overload, concrete_types, visible_functions
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.descriptors import ROWID, FunctionDesc
+from txndb.sql.catalog.rowtypes import fields_of, use_type
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.functions.json_records import populated, populated_rows
+from txndb.sql.functions.scalar import function_exists, missing
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Call, Each, MakeArray, Operand, SetCall, walk
+from txndb.sql.types.casts import can_coerce, find_cast
+from txndb.sql.types.core import RECORD, SqlType, row_type, type_by_oid
+from txndb.sql.types.nested.records import class_of
+
+
+class CallBinder(Protocol):
+    """What this needs of the binder of expressions."""
+
+    st: Statement
+    applies: list[Any]
+
+    def bind(self, node: ast.Expr) -> Bound:
+        """Bind one expression."""
+
+    def in_domain(self, value: Bound, domain_id: int) -> Bound:
+        """The value, tested."""
+
+
+class RoutineCall(msgspec.Struct, frozen=True):
+    """A function with the types it has in one call. Compiled expressions call it with the values of its inputs."""
+
+    function_id: int
+    types: tuple[SqlType, ...]
+    """Of all parameters."""
+    result: SqlType
+    written: tuple[int, ...] = ()
+    """Of a procedure: for each output, which argument of the call is for it; -1 for none."""
+
+    def __call__(self, ctx: Any, *values: Any) -> Any:
+        return ctx.routines.call(self, values)
+
+
+def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = type_by_oid) -> SqlType:
+    """What it returns: several outputs make a row."""
+    outputs = function.outputs
+    if len(outputs) > 1 or (outputs and function.procedure):
+        return row_type((concrete(a.type_oid), a.name or f"column{at}") for at, a in enumerate(outputs, 1))
+    return concrete(function.result.type_oid)
+
+
+def bind_routine(
+    binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None = None, *, procedure: bool = False
+) -> Bound | None:
+    """A call, a `SetCall` if it returns a set; None if it means a function of the system's. `defined`: the row that a
+    column definition list asks for."""
+    st = binder.st
+    if node.name[-1] in _POPULATING and len(node.args) == 2:
+        return _populate(binder, node, defined)
+    elsewhere = len(node.name) > 1 and node.name[-2] not in _SYSTEM and st.has_schema(node.name[-2])
+    elsewhere = elsewhere and not function_exists(node.name[-1])
+    if not (visible_functions(st, node.name, node.pos) or procedure or elsewhere):
+        return None
+    subqueries = len(binder.applies)
+    nodes = [arg.value if isinstance(arg, ast.NamedArg) else arg for arg in node.args]
+    args = [binder.bind(arg) for arg in nodes]
+    actual = [arg.type for arg in args]
+    found = choose_overload(
+        st, node, actual, [domain_of(st, *pair) for pair in zip(nodes, args, strict=True)]
+    )
+    spelled = f"{'.'.join(node.name)}({', '.join(map(type_display, actual))})"
+    if found is None and (procedure or not node.over):
+        kind = "procedure" if procedure else "function"
+        hint = (
+            f"No {kind} matches the given name and argument types. You might need to add explicit type casts."
+        )
+        raise sql_error("42883", f"{kind} {spelled} does not exist", hint=hint, position=node.pos)
+    function = found.function if found is not None else None
+    if procedure != (function is not None and function.procedure):
+        raise sql_error("42809", f"{spelled} is {'not ' * procedure}a procedure", position=node.pos)
+    if found is None or function is None:
+        del binder.applies[subqueries:]
+        return None
+    of_groups = node.star or node.distinct or node.filter or node.order_by or node.over
+    if node.within or (of_groups and function.aggregate is None):
+        raise sql_error("42809", f"{function.name} is not an aggregate function", position=node.pos)
+    st.names(function.id, node)
+    if function.aggregate or (node.pos and st.demands.kept_uses is None):  # the others when they are called
+        st.demands.functions.append(function)
+    return _call(binder, node, function, found, args, defined)
+
+
+def _call(
+    binder: CallBinder,
+    node: ast.FunctionCall,
+    function: FunctionDesc,
+    found: Overload,
+    args: list[Bound],
+    defined: SqlType | None,
+) -> Bound:
+    st = binder.st
+    given = list(zip(found.places, found.args, args, strict=True))
+    for at, argument in enumerate(function.arguments):
+        if argument.default is not None and at not in found.places:
+            given.append((at, argument.type_oid, binder.bind(parse_expression(argument.default))))
+    concrete = concrete_types([oid for _, oid, _ in given], [arg.type for *_, arg in given])
+    inputs: list[Bound] = []
+    for at, argument in enumerate(function.arguments):
+        values = tuple(
+            coerce(st, arg, concrete(oid), "a", position=node.pos) for place, oid, arg in given if place == at
+        )
+        if argument.mode in "ibv":
+            value = (
+                MakeArray(concrete(argument.type_oid), values)
+                if argument.mode == "v" and found.spread
+                else values[0]
+            )
+            inputs.append(binder.in_domain(value, argument.domain_id))
+    result = _defined(result_type(function, concrete), defined)
+    for declared in (function.result, *function.arguments):
+        use_type(st.catalog, declared.type_oid)
+    outputs = [at for at, a in enumerate(function.arguments) if function.procedure and a.mode in "ob"]
+    written = tuple(found.places.index(at) if at in found.places else -1 for at in outputs)
+    routine = RoutineCall(
+        function.id, tuple(concrete(a.type_oid) for a in function.arguments), result, written
+    )
+    st.calls = True
+    st.may_write |= function.volatility == "v"
+    schema = st.catalog.by_id(function.schema_id)
+    name = f"{schema.name if schema else ''}.{function.name}"
+    call = Call(result, name, tuple(inputs), routine, None, function.strict, function.volatility, "session")
+    return _as_set(call, node) if function.returns_set else call
+
+
+def _as_set(call: Bound, node: ast.FunctionCall) -> SetCall:
+    """Of a call that gives a list of rows of one column."""
+    return SetCall(call.type, CATALOG_ROWS, (call,), ((call.type, node.name[-1]),), node.pos)
+
+
+def _defined(result: SqlType, defined: SqlType | None) -> SqlType:
+    return defined if defined is not None and result == RECORD else result
+
+
+_SYSTEM: Final = ("pg_catalog", "public", "information_schema")
+_POPULATING: Final = {
+    f"{name}_populate_record{more}": oid
+    for name, oid in (("json", 114), ("jsonb", 3802))
+    for more in ("", "set")
+}
+
+
+def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None) -> Bound:
+    """json_populate_record and its kin."""
+    name = node.name[-1]
+    base, text = (binder.bind(arg) for arg in node.args)
+    if not can_coerce(text.type.oid, _POPULATING[name]):
+        raise missing(name, [base.type, text.type])
+    if base.type.kind != "record":
+        raise sql_error("42804", f"first argument of {name} must be a row type")
+    result = _defined(base.type, defined)
+    if result == RECORD:
+        raise FeatureNotSupportedError(f"could not determine row type for result of {name}")
+    several = name.endswith("set")
+    fn = partial(
+        populated_rows if several else populated, name, class_of(fields_of(binder.st.catalog, result))
+    )
+    args = (base, coerce(binder.st, text, type_by_oid(_POPULATING[name]), "i"))
+    call = Call(result, name, args, fn, None, False, "s", "session")
+    domain_id = domain_of(binder.st, node.args[0], base)
+    if not several:
+        return binder.in_domain(call, domain_id)
+    row = field_at(Operand(RECORD), 0, result)
+    tested = binder.in_domain(row, domain_id)
+    return _as_set(call if tested is row else Each(result, call, tested), node)
+
+
+def has_side_effects(exprs: Iterable[Bound]) -> bool:
+    """Whether they call a volatile function of the session or of a user. Hidden row ids do not count."""
+    calls = (node for expr in exprs for node in walk(expr) if isinstance(node, Call))
+    return any(call.volatility == "v" and call.needs == "session" and call.name != ROWID for call in calls)
+
+
+def gives_whole_result(catalog: Catalog, output: Sequence[SqlType] | None, result: SqlType) -> bool:
+    """Whether the last statement of an SQL function has its result in one column, and not a field in each; 42P13 if
+    it has neither."""
+
+    def mismatch(detail: str) -> SqlError:
+        return sql_error(
+            "42P13", f"return type mismatch in function declared to return {result}", detail=detail
+        )
+
+    def fits(given: SqlType, wanted: SqlType) -> bool:
+        return can_coerce(given.oid, wanted.oid) or find_cast(given, wanted, "assignment") is not None
+
+    if output is None:
+        raise mismatch("Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.")
+    wanted = [type_ for _, type_ in fields_of(catalog, result)] if result.kind == "record" else [result]
+    if len(output) == 1 and fits(output[0], result) and not (result.fields and len(wanted) == 1):
+        return True
+    if result != RECORD and len(output) != len(wanted):
+        raise mismatch(
+            f"Final statement returns too {'few' if len(output) < len(wanted) else 'many'} columns."
+        )
+    for at, (column, type_) in enumerate(zip(output, wanted, strict=False), 1):
+        if not fits(column, type_):
+            raise mismatch(f"Final statement returns {column} instead of {type_} at column {at}.")
+    return False

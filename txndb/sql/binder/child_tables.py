@@ -1,0 +1,79 @@
+"""What a change of a family needs of each member: its constraints, its generated columns, its keys."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from txndb.sql.binder.dml import BoundDml, DmlBinder, default_of
+from txndb.sql.binder.fk_relations import use_children, use_parents
+from txndb.sql.binder.from_clause import make_scan, over_columns
+from txndb.sql.binder.inheritance import levels_of, partition_condition
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
+from txndb.sql.catalog.inheritance import index_above, members_of, parents_of, table_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.plan.expr import Bound, Col, Const, columns_of, transform
+from txndb.sql.plan.physical import POLICY_CHECK, ConflictClause, ConstantRows, FamilyPlan, InsertPlan
+from txndb.sql.types.core import TEXT
+
+
+def bind_members(st: Statement, bound: BoundDml) -> FamilyPlan:
+    """For a statement that is bound against a stand-in."""
+    table = table_of(st.catalog, bound.table.id)
+    exprs = over_columns(st, bound.table, bound.columns)
+    levels = levels_of(exprs, table)
+    assigned = [position for position, _ in bound.assignments]
+    keyed = {col.name for level in levels.values() for part in level.key for col in columns_of(part).values()}
+    may_move = any(table.column_at(position).name in keyed for position in assigned)
+    members = members_of(st.catalog, table)
+    st.calls |= may_move or bound.conflict is not None or any(member.triggers for member in members)
+    plans = {member.id: _member(st, bound, member) for member in members}
+    return FamilyPlan(table, levels, partition_condition(exprs, table), plans)
+
+
+def _member(st: Statement, bound: BoundDml, table: TableDesc) -> InsertPlan:
+    st.relations[table.id] = None
+    if bound.kind != "DELETE":
+        use_parents(st.catalog, table)
+    if bound.kind != "INSERT" or bound.conflict is not None:
+        use_children(st.catalog, table)
+    binder, cols = DmlBinder(st), make_scan(st, table, table.name).columns
+    given = {c.name: col for c, col in zip(bound.table.columns, bound.columns, strict=True) if not c.hidden}
+    cells: list[Bound] = [Const(TEXT, None)] * table.next_position
+    for column in table.columns:
+        if is_rowid(column):
+            cells[column.position] = default_of(st, column)
+        elif not column.hidden and column.name in given:
+            cells[column.position] = given[column.name]
+    conflict = None
+    if bound.conflict is not None:
+        wanted = bound.conflict.arbiters
+        arbiters = [i.id for i in (table.primary, *table.indexes) if _is_part(st.catalog, table, i, wanted)]
+        conflict = ConflictClause(tuple(arbiters), False)
+    return InsertPlan(
+        table=table,
+        source=ConstantRows(layout={}, width=len(cells), exprs=()),
+        layout={col.id: c.position for c, col in zip(table.columns, cols, strict=True)},
+        checks=(*_policy_checks(bound, table, cols), *binder.checks(table, cols)),
+        generated=binder.generated(table, cols),
+        conflict=conflict,
+        from_family=tuple(cells),
+    )
+
+
+def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> Iterator[tuple[str, Bound]]:
+    """Those of the table that is named, over a member's row: its triggers may have changed that."""
+    own = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
+    same: dict[int, Bound] = {col.id: own[col.name] for col in bound.columns[:-2]}
+    same[bound.columns[-2].id] = Const(bound.columns[-2].type, table.id)
+    for name, test in bound.checks:
+        if name.startswith(POLICY_CHECK):
+            yield name, transform(test, lambda part: same.get(part.id) if isinstance(part, Col) else None)
+
+
+def _is_part(catalog: Catalog, table: TableDesc, index: IndexDesc, wanted: Collection[int]) -> bool:
+    """Whether it is a part of one of these indexes."""
+    above = index_above(catalog, table, index)
+    return above is not None and (
+        above.id in wanted or _is_part(catalog, parents_of(catalog, table)[0], above, wanted)
+    )

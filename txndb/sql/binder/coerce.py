@@ -1,0 +1,325 @@
+"""Coercion of bound expressions, and type names to types.
+
+An untyped literal is read by its type's input function here, and an error has the literal's position; where reading
+needs the session (time zone, catalogue names) it becomes a cast evaluated when the plan runs. A cast of a typed
+constant that fails is left to be evaluated when it is reached, and its error has no position, as in PostgreSQL. An
+untyped parameter takes the first type asked of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.sql.binder.fields import all_fields, unless_null
+from txndb.sql.binder.scope import Statement
+from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.rowtypes import fields_of, find_row_type
+from txndb.sql.functions import resolve
+from txndb.sql.functions.extensions import EXTENSION_NAMES
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Call, Const, MakeArray, Param, Untyped
+from txndb.sql.types import format_text, parse_text
+from txndb.sql.types.casts import Cast, Context, can_coerce, cannot_cast, find_cast
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import (
+    INTERVAL,
+    RECORD,
+    TEXT,
+    UNKNOWN,
+    USER_TYPES,
+    SqlType,
+    array_of,
+    element_of,
+    is_type_name,
+    lookup_type,
+    type_by_oid,
+    type_owner,
+)
+from txndb.sql.types.datetime.interval import fields_typmod
+
+MOMENTS = frozenset((1082, 1114, 1184, 1266, 3908, 3910, 3912, 4533, 4534, 4535))
+"""Dates, timestamps, their ranges and timetz: how they are read depends on the session and the time."""
+_CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
+
+
+class TypedConstant(ast.Node, frozen=True, eq=False):
+    """Among a statement's `mentions`: a string that is read as a value of a user's type."""
+
+    type: SqlType
+    text: str
+
+
+def type_display(type_: SqlType) -> str:
+    """A type's name in messages."""
+    return str(type_.base)
+
+
+def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, position: int = 0) -> Bound:
+    """The expression as `target`; 42846 (42804 in assignments) if there is no cast in that context."""
+    yield_point()
+    source = expr.type
+    if source == target:
+        return expr
+    if context == "e" and source.oid == target.oid and target.typmod < 0:
+        # the value stays, its modifier is forgotten
+        return relabel(expr, target)
+    if context == "e" and target.oid in resolve.POLYMORPHIC and can_coerce(source.oid, target.oid):
+        return expr  # it is of its own type, as an argument would be
+    if source.oid == UNKNOWN.oid:
+        done = _coerce_unknown(st, expr, target, context, position)
+        if done is not None:
+            return done
+    if target.category == "C" and source.oid == RECORD.oid:
+        return _as_composite(st, expr, target, context, position)
+    if isinstance(expr, MakeArray) and target.element and source.kind != "record":
+        element = element_of(target)
+        assert element is not None
+        inner = (
+            target if any(item.type.element for item in expr.items) else element
+        )  # {{1},{2}}: an array of arrays
+        return MakeArray(
+            target, tuple(coerce(st, item, inner, context, position=position) for item in expr.items)
+        )
+    found = find_cast(source, target, _CONTEXTS[context])
+    if found is None:
+        raise _no_cast(source, target, context, position)
+    if isinstance(expr, Untyped) and (target.element or target.oid) in MOMENTS and expr.position:
+        _note_moment(st, expr, target)
+    if st.mentions is not None and isinstance(expr, Untyped) and target.oid >= USER_TYPES and expr.position:
+        st.mentions.append((0, TypedConstant(target, expr.value, pos=expr.position)))
+    return apply_cast(expr, target, found)
+
+
+def _note_moment(st: Statement, literal: Untyped, target: SqlType) -> None:
+    """In a text that is stored, a date or time keeps the meaning that it has now, for this session."""
+    if st.moments is None and st.stars is None:
+        return
+    value = _located(parse_text, literal.position)(target, literal.value, st.context)
+    text = format_text(target, value, EvalContext(zone=st.context.zone))
+    if st.moments is not None:
+        st.moments[literal.position] = text
+    if st.stars is not None:
+        st.stars[literal.position] = f"'{text}'"
+
+
+def _as_composite(st: Statement, row: Bound, target: SqlType, context: str, position: int) -> Bound:
+    """A row value of no named type, field by field."""
+    wanted = fields_of(st.catalog, target)
+
+    def refused(detail: str) -> SqlError:
+        return sql_error("42846", f"cannot cast type record to {target}", detail=detail, position=position)
+
+    def field(value: Bound, type_: SqlType) -> Bound:
+        if isinstance(value, Const | Param) and value.type.oid == TEXT.oid:
+            value = coerce(st, value, type_.base, "e")  # ROW made text of what had no type
+        if (
+            type_.category != "C"
+            and find_cast(value.type, type_, _CONTEXTS[context]) is None
+            and not type_.element
+        ):
+            raise refused(f"Cannot cast type {value.type.base} to {type_.base}.")
+        return coerce(st, value, type_, context, position=position)
+
+    def made(given: Bound) -> Bound:
+        pairs = zip(all_fields(st, given), wanted, strict=True)
+        return MakeArray(target, tuple(field(v, t) for (_, v), (_, t) in pairs), tuple(n for n, _ in wanted))
+
+    if len(row.type.fields) != len(wanted):
+        raise refused(f"Input has too {'few' if len(row.type.fields) < len(wanted) else 'many'} columns.")
+    return made(row) if isinstance(row, MakeArray) else unless_null(row, made)
+
+
+def _no_cast(source: SqlType, target: SqlType, context: str, position: int) -> Exception:
+    if context == "e":
+        error = cannot_cast(source, target)
+        if position:
+            error.position = position  # type: ignore[attr-defined]
+        return error
+    return sql_error(
+        "42804",
+        f"expression is of type {type_display(source)} but {type_display(target)} is needed",
+        hint="You will need to rewrite or cast the expression.",
+        position=position,
+    )
+
+
+def _coerce_unknown(st: Statement, expr: Bound, target: SqlType, context: str, position: int) -> Bound | None:
+    if isinstance(expr, Param):
+        if expr.index < len(st.param_types):
+            if st.param_types[expr.index] is None:
+                st.param_types[expr.index] = target.base
+            known = Param(st.param_types[expr.index] or target.base, expr.index)
+        else:
+            known = Param(target.base, expr.index)
+        return coerce(st, known, target, context, position=position)
+    if isinstance(expr, Const) and expr.value is None:
+        return Const(target, None)
+    if isinstance(expr, Untyped) and target.typmod >= 0 and target.oid != INTERVAL.oid:
+        # the modifier is applied by a second cast: its error has no position
+        return coerce(st, coerce(st, expr, target.base, context), target, context, position=position)
+    return None
+
+
+def apply_cast(expr: Bound, target: SqlType, cast: Cast) -> Bound:
+    """A cast as a call; evaluated now when it is of a constant and needs nothing."""
+    if cast.fn is None:
+        return retype(expr, target)
+    fn = cast.fn
+    if isinstance(expr, Untyped):
+        fn = _located(fn, expr.position)
+    if isinstance(expr, Const) and cast.needs is None and cast.volatility == "i":
+        try:
+            return Const(target, None if expr.value is None else fn(expr.value))
+        except TxndbError:
+            if isinstance(expr, Untyped):
+                raise
+    return Call(
+        target,
+        f"cast {expr.type.oid} {target.oid}",
+        (expr,),
+        fn,
+        cast.source,
+        True,
+        cast.volatility,
+        cast.needs,
+        False,
+        True,
+    )
+
+
+def _located(fn: Callable[..., Any], position: int) -> Callable[..., Any]:
+    """The function, whose errors have a position."""
+
+    def read(*values: Any) -> Any:
+        try:
+            return fn(*values)
+        except TxndbError as error:
+            error.position = error.position or position
+            raise
+
+    return read
+
+
+def _same(value: object) -> object:
+    return value
+
+
+def retype(expr: Bound, target: SqlType) -> Bound:
+    """The same value under another type."""
+    if isinstance(expr, Const):
+        return Const(target, expr.value)
+    if expr.type.oid == target.oid and target.typmod < 0 and not isinstance(expr, Param):
+        return expr
+    return relabel(expr, target)
+
+
+def relabel(expr: Bound, target: SqlType) -> Call:
+    """Make a cast that changes the type and leaves the value as it is."""
+    return Call(target, f"relabel {target.oid}", (expr,), _same, "{0}", cast=True, never_null=True)
+
+
+def common_type(types: Sequence[SqlType], what: str, *, position: int = 0) -> SqlType:
+    """The type that several expressions meet in. Beside a literal it has no modifier: 'a' is not padded."""
+    try:
+        found = resolve.common_type(types, what)
+    except TxndbError as error:
+        error.position = error.position or position
+        raise
+    return found.base if any(t.oid == UNKNOWN.oid for t in types) else found
+
+
+def unify(st: Statement, exprs: list[Bound], what: str, *, positions: Sequence[int] = ()) -> list[Bound]:
+    """All expressions as their common type. `positions` are theirs: an error names the first that does not fit."""
+    types = [e.type for e in exprs]
+    target = TEXT
+    if any(t.oid != UNKNOWN.oid for t in types):
+        try:
+            target = common_type(types, what)
+        except TxndbError as error:
+            error.position = error.position or _misfit(types, what, positions)
+            raise
+    # "e" forgets a modifier that the others do not have
+    return [coerce(st, e, target, "e" if e.type.oid == target.oid else "i") for e in exprs]
+
+
+def _misfit(types: Sequence[SqlType], what: str, positions: Sequence[int]) -> int:
+    for count, position in enumerate(positions, 1):
+        try:
+            resolve.common_type(types[:count], what)
+        except TxndbError:
+            return position
+    return 0
+
+
+def resolve_type_name(st: Statement, name: ast.TypeName) -> SqlType:
+    """The type a statement spells; 42704 when there is none."""
+    modifiers = [m.value for m in name.modifiers if isinstance(m, ast.Literal) and isinstance(m.value, int)]
+    if len(modifiers) != len(name.modifiers):
+        raise sql_error("42601", "type modifiers must be simple constants or identifiers", position=name.pos)
+    if name.fields:
+        typmod = fields_typmod(name.fields, min(modifiers[0], 6) if modifiers else 0xFFFF)
+        return (array_of(INTERVAL) if name.array_dims else INTERVAL).with_typmod(typmod)
+    stored = _stored_type(st, name)
+    if stored is not None:
+        if modifiers:
+            message = f'type modifier is not allowed for type "{name.name}"'
+            raise sql_error("42601", message, position=name.pos)
+        return array_of(stored.base).with_typmod(stored.typmod) if name.array_dims else stored
+    if name.parts[:-1] == ("public",) and name.name in EXTENSION_NAMES:
+        name = msgspec.structs.replace(name, parts=name.parts[1:])
+    if len(name.parts) > 1 and st.catalog.schema(name.parts[0], st.info.database_id) is not None:
+        raise sql_error("42704", f'type "{".".join(name.parts)}" does not exist', position=name.pos)
+    if len(name.parts) > 1 and name.parts[0] != "pg_catalog":
+        raise sql_error("3F000", f'schema "{name.parts[0]}" does not exist', position=name.pos)
+    try:
+        # ("bpchar" is the parser's name for CHAR, which has a length; "char" in quotes is the one-byte type)
+        found = lookup_type(name.name, modifiers, quoted=True)
+    except TxndbError as error:
+        error.position = error.position or name.pos
+        raise
+    return array_of(found.base).with_typmod(found.typmod) if name.array_dims else found
+
+
+def _stored_type(st: Statement, name: ast.TypeName) -> SqlType | None:
+    """A user's type, or the one below a domain; the system's come first."""
+    if name.parts[0] == "pg_catalog" or (len(name.parts) == 1 and is_type_name(name.name)):
+        return None
+    catalog, info = st.catalog, st.info
+    for schema in st.schemas_of(name.parts, name.pos):
+        found = catalog.schema(schema, info.database_id)
+        stored = catalog.type(info.database_id, name.name, found.id) if found is not None else None
+        if stored is not None:
+            st.names(stored.id, name)
+            type_ = type_by_oid(stored.base_oid or stored.oid).with_typmod(stored.typmod)
+            if name.array_dims and type_.element:
+                raise FeatureNotSupportedError(
+                    "arrays of domains over arrays are not supported", position=name.pos
+                )
+            return type_
+        rows = find_row_type(catalog, info, (schema, name.name))
+        if rows is not None:
+            st.names(type_owner(rows.oid), name)
+            return rows
+    return None
+
+
+def retyped(st: Statement, expr: Bound) -> Bound:
+    """A parameter that was without a type when it was bound, with the one that it has got since."""
+    if isinstance(expr, Param) and expr.type.oid == UNKNOWN.oid and expr.index < len(st.param_types):
+        return Param(st.param_types[expr.index] or expr.type, expr.index)
+    return expr
+
+
+def coerce_anyhow(st: Statement, expr: Bound, target: SqlType) -> Bound:
+    """As PL/pgSQL assigns: by the cast for assignments, or else through the value's text."""
+    source = expr.type
+    if not can_coerce(source.oid, target.oid) and find_cast(source, target, "assignment") is None:
+        text = Call(
+            TEXT, "output", (expr,), lambda ctx, v: format_text(source, v, ctx), None, True, "s", "session"
+        )
+        expr = coerce(st, text, target.base, "e")
+    return coerce(st, expr, target, "a")

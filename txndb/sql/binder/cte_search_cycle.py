@@ -1,0 +1,124 @@
+"""SEARCH and CYCLE of a recursive common table: further columns, computed from the row that each row came of.
+
+| clause | column | in the first query | in the second |
+|---|---|---|---|
+| SEARCH DEPTH FIRST BY a | order | `ARRAY[ROW(a)]` | the parent's, and `ROW(a)` |
+| SEARCH BREADTH FIRST BY a | order | `ROW(0, a)` | `ROW(` the parent's depth + 1 `, a)` |
+| CYCLE a | mark | the default | whether `ROW(a)` is on the parent's path |
+| | path | `ARRAY[ROW(a)]` | the parent's, and `ROW(a)` |
+
+A row that is marked has no children.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.coerce import unify
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Call, Case, Col, Const, MakeArray
+from txndb.sql.plan.logical import Filter, Logical, Project
+from txndb.sql.types.core import BOOL, INT8, array_of, row_type
+from txndb.sql.types.ordering import group_key
+
+
+class Trail:
+    """The further columns of one common table, whose own ones are called `names`."""
+
+    def __init__(self, exprs: ExprBinder, table: ast.CommonTable, names: list[str]) -> None:
+        self._st = exprs.st
+        self._table = table
+        self._own = names
+        search, cycle = table.search, table.cycle
+        self.names: list[str] = []
+        self._marks: list[Bound] = []
+        if search is not None:
+            self._check("search", search.by, [search.column], search.pos)
+        if cycle is not None:
+            values = [exprs.bind(cycle.marked), exprs.bind(cycle.unmarked)]
+            self._marks = unify(self._st, values, "CYCLE", positions=[cycle.marked.pos, cycle.unmarked.pos])
+            fns.must_compare(self._marks[0].type, 0)
+            self._check("cycle", cycle.by, [cycle.mark, cycle.path], cycle.pos)
+
+    def _check(self, what: str, by: Sequence[str], added: list[str], position: int) -> None:
+        fail = partial(sql_error, position=position)
+        for at, name in enumerate(by):
+            if name not in self._own:
+                raise fail("42601", f'{what} column "{name}" not in WITH query column list')
+            if name in by[:at]:
+                raise fail("42701", f'{what} column "{name}" specified more than once')
+        for name in added:
+            if name in self._own or name in self.names:
+                raise fail("42601", f'{what} column name "{name}" already used in WITH query column list')
+            self.names.append(name)
+
+    def passing_on(self, body: ast.QueryBody) -> ast.QueryBody:
+        """The second query, giving the parent's further columns behind its own."""
+        if isinstance(body, ast.Query):
+            return msgspec.structs.replace(body, body=self.passing_on(body.body))
+        if not isinstance(body, ast.Select):
+            raise sql_error(
+                "42601", "with a SEARCH or CYCLE clause, the right side of the UNION must be a SELECT"
+            )
+        alias = self._alias_in(list(body.from_))
+        more = [ast.Target(ast.ColumnRef((alias, name))) for name in self.names]
+        keys = (*body.group_by, *(target.expr for target in more)) if body.group_by else ()
+        return msgspec.structs.replace(body, targets=(*body.targets, *more), group_by=keys)
+
+    def _alias_in(self, items: list[ast.FromItem]) -> str:
+        name = self._table.name
+        for item in items:
+            if isinstance(item, ast.Join):
+                items += (item.left, item.right)
+            elif isinstance(item, ast.TableRef) and item.name.parts == (name,):
+                return item.alias.name if item.alias else name
+        raise FeatureNotSupportedError(
+            f'with a SEARCH or CYCLE clause, the recursive reference to WITH query "{name}" must be at the top '
+            "level of its right-hand SELECT"
+        )
+
+    def extended(self, plan: Logical) -> Logical:
+        """Either query with the further columns of its own rows."""
+        own, parent = plan.columns[: len(self._own)], plan.columns[len(self._own) :]
+        search, cycle = self._table.search, self._table.cycle
+        made: list[Bound] = []
+        if search is not None and search.depth_first:
+            made.append(_path(parent[:1], self._row(own, search.by)))
+        elif search is not None:
+            depth = Call(INT8, "next depth", parent[:1], lambda row: row[0] + 1) if parent else Const(INT8, 0)
+            made.append(self._row(own, search.by, depth))
+        if cycle is not None:
+            row, (marked, mark) = self._row(own, cycle.by), self._marks
+            if parent:
+                plan = Filter(plan.columns, plan, (fns.make_operator(self._st, "<>", parent[-2], marked),))
+                mark = Case(mark.type, ((_is_on(parent[-1], row), marked),), mark)
+            made += (mark, _path(parent[-1:], row))
+        columns = [self._st.new_col(expr.type, name) for expr, name in zip(made, self.names, strict=True)]
+        return Project((*own, *columns), plan, (*own, *made))
+
+    def _row(self, own: Sequence[Col], by: Sequence[str], depth: Bound | None = None) -> Bound:
+        fields: dict[str, Bound] = {} if depth is None else {"*DEPTH*": depth}
+        fields |= {name: own[self._own.index(name)] for name in by}
+        return MakeArray(
+            row_type((field.type, name) for name, field in fields.items()), tuple(fields.values())
+        )
+
+
+def _path(before: tuple[Col, ...], row: Bound) -> Bound:
+    if not before:
+        return MakeArray(array_of(row.type), (row,))
+    return Call(before[0].type, "longer path", (*before, row), lambda path, last: [*path, last])
+
+
+def _is_on(path: Col, row: Bound) -> Bound:
+    for field in row.children():
+        fns.must_compare(field.type, 0)
+    key: Any = group_key(row.type) or tuple
+    return Call(BOOL, "is on path", (path, row), lambda rows, last: key(last) in map(key, rows))

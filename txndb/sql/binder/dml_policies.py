@@ -1,0 +1,66 @@
+"""A bound data change with the rights that it demands, and under the policies of its table.
+
+That comes last, for the policies of SELECT count only if the statement reads a column of its target.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from txndb.sql.binder.dml import BoundDml, DmlBinder
+from txndb.sql.binder.policies import Policies
+from txndb.sql.catalog.acl.lists import LETTERS, SELECT
+from txndb.sql.plan.expr import And, Bound, Case, Const
+from txndb.sql.plan.logical import Logical, Scan, transform_up
+from txndb.sql.plan.physical import POLICY_CHECK, MergeAction
+from txndb.sql.types.core import BOOL
+
+
+def with_rights(binder: DmlBinder, bound: BoundDml) -> BoundDml:
+    events = [action.event for action in bound.actions if action.event] if bound.actions else [bound.kind]
+    if bound.conflict is not None and bound.conflict.update:
+        events.append("UPDATE")
+    demand = binder.target.demand([LETTERS[event] for event in events] or [SELECT])
+    if not binder.st.demands.is_restricted(demand, bound.table):
+        return bound
+    policies = Policies(binder.queries, demand, bound.table, bound.columns)
+    return _restricted(bound, policies, events, ["SELECT"] * (SELECT in demand.columns))
+
+
+def _restricted(bound: BoundDml, policies: Policies, events: list[str], reading: list[str]) -> BoundDml:
+    def only_if(commands: list[str], *, new: bool, then: Bound | None = None) -> Bound:
+        which = "new row" if new else "target row"
+        tests = [t for one in commands for t in policies.tests(one, new=new and one != "SELECT", which=which)]
+        passes = And(BOOL, tuple(tests)) if tests[1:] else tests[0]
+        return passes if then is None else Case(BOOL, ((passes, then),), Const(BOOL, False))
+
+    def chosen(node: Logical) -> Logical:
+        if not (isinstance(node, Scan) and node.columns == bound.columns):
+            return node
+        return policies.visible(node, *(["SELECT"] if bound.actions else [bound.kind, *reading]))
+
+    def action(one: MergeAction) -> MergeAction:
+        if one.event not in ("UPDATE", "DELETE"):
+            return one
+        return replace(one, conditions=(*one.conditions, only_if([one.event], new=False)))
+
+    checks = [
+        (
+            POLICY_CHECK + event,
+            only_if([event] if bound.actions and event == "INSERT" else [event, *reading], new=True),
+        )
+        for event in ("INSERT", "UPDATE")
+        if event in events
+    ]
+    conflict = bound.conflict
+    if conflict is not None and conflict.update:  # its WHERE must not see a hidden row either
+        conflict = replace(
+            conflict, condition=only_if(["UPDATE", *reading], new=False, then=conflict.condition)
+        )
+    return replace(
+        bound,
+        input=transform_up(bound.input, chosen),
+        checks=(*checks, *bound.checks),
+        conflict=conflict,
+        actions=tuple(map(action, bound.actions)),
+    )

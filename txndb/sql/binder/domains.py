@@ -1,0 +1,115 @@
+"""Domains: types that are another type with constraints.
+
+A value has the type below, in expressions and in rows; where one is cast or assigned to a domain, its constraints are
+tested.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+from txndb.errors import sql_error
+from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.binder.fields import all_fields, unless_null
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.catalog.descriptors import TypeDesc
+from txndb.sql.catalog.rowtypes import attributes_of
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Call, Col, Each, Let, Operand, transform
+from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, is_type_name, type_by_oid
+
+VALUE = "value"
+
+
+class Binder(Protocol):
+    """What this needs of the binder of expressions."""
+
+    def bind_condition(self, node: ast.Expr, what: str) -> Bound:
+        """Bind a boolean."""
+
+
+def find_domain(st: Statement, parts: Sequence[str], position: int = 1) -> TypeDesc | None:
+    """The domain of that name, if it is one's."""
+    if len(parts) == 1 and is_type_name(parts[0]):
+        return None
+    for schema in st.schemas_of(parts, position):
+        found = st.catalog.schema(schema, st.info.database_id)
+        stored = st.catalog.type(st.info.database_id, parts[-1], found.id) if found is not None else None
+        if stored is not None:
+            return stored if stored.base_oid else None
+    return None
+
+
+def domain_of(st: Statement, node: ast.Expr, bound: Bound) -> int:
+    """The domain that an expression is cast to, or that its column has; 0 for none."""
+    if isinstance(node, ast.Cast):
+        domain = find_domain(st, node.type.parts, node.type.pos)
+        return domain.id if domain is not None else 0
+    return st.domains.get(bound.id, 0) if isinstance(bound, Col) else 0
+
+
+def base_type(domain: TypeDesc) -> SqlType:
+    """The type below a domain."""
+    return type_by_oid(domain.base_oid).with_typmod(domain.typmod)
+
+
+def bind_check(
+    st: Statement, text: ast.Expr, type_: SqlType, binder: Callable[[Scope], Binder], value: Bound
+) -> Bound:
+    """A domain's condition, with `value` where it says VALUE."""
+    column = st.new_col(type_, VALUE)
+    scope = Scope()
+    scope.add_table("", [VALUE], [column])
+    condition = binder(scope).bind_condition(text, "CHECK")
+    return transform(condition, lambda e: value if isinstance(e, Col) and e.id == column.id else None)
+
+
+def constrained(st: Statement, value: Bound, domain_id: int, binder: Callable[[Scope], Binder]) -> Bound:
+    """The value, which fails where it breaks a domain's constraints: that given, of it or of its elements, or one of
+    its fields."""
+    if not domain_id and value.type.oid < ROW_TYPES:
+        return value
+    domain = st.catalog.by_id(domain_id) if domain_id else None
+    element = element_of(value.type)
+    if isinstance(domain, TypeDesc) and (element is None or base_type(domain).element):
+        return checked(st, constrained(st, value, domain.domain_id, binder), domain, binder)
+    operand = Operand(element or value.type)
+    if element is not None:
+        test = constrained(st, operand, domain_id, binder)
+        return value if test is operand else Each(value.type, value, test)
+    fields = zip(all_fields(st, operand), attributes_of(st.catalog, value.type.oid), strict=True)
+    tests = [
+        test for (_, field), c in fields if (test := constrained(st, field, c.domain_id, binder)) is not field
+    ]
+    if not tests:
+        return value
+    return unless_null(value, lambda row: Call(row.type, "domains", (row, *tests), _first, None, False, "s"))
+
+
+def _first(value: Any, *_: Any) -> Any:
+    return value
+
+
+def checked(st: Statement, value: Bound, domain: TypeDesc, binder: Callable[[Scope], Binder]) -> Bound:
+    """The value, which fails where it breaks the domain's constraints."""
+    if not (domain.not_null or domain.checks):
+        return value
+    operand = Operand(value.type)
+    conditions = [
+        bind_check(st, parse_expression(check.expression), value.type, binder, operand)
+        for check in domain.checks
+    ]
+    names = [check.name for check in domain.checks]
+
+    def test(given: Any, *results: bool | None) -> Any:
+        if given is None and domain.not_null:
+            raise sql_error("23502", f"domain {domain.name} does not allow null values")
+        for name, result in zip(names, results, strict=True):
+            if result is False:
+                message = f'value for domain {domain.name} violates check constraint "{name}"'
+                raise sql_error("23514", message, datatype=domain.name, constraint=name)
+        return given
+
+    call = Call(value.type, f"domain {domain.id}", (operand, *conditions), test, None, False, "s")
+    return Let(value.type, value, call)

@@ -1,0 +1,1017 @@
+"""Binding of expressions: names to columns, operators and functions to overloads, literals to typed values.
+
+A subquery becomes a column of an `Apply` over the query under construction; the host (`ExprHost`) decides where it is
+put. Aggregates are collected as `Aggregate` nodes where they are allowed, refused elsewhere.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.argument_names import by_position
+from txndb.sql.binder.calls import bind_routine
+from txndb.sql.binder.coerce import (
+    coerce,
+    coerce_anyhow,
+    common_type,
+    resolve_type_name,
+    retyped,
+    type_display,
+    unify,
+)
+from txndb.sql.binder.domains import constrained, find_domain
+from txndb.sql.binder.fields import all_fields, named_field, row_null_test, type_of_row
+from txndb.sql.binder.hypothetical import HYPOTHETICAL, as_counts
+from txndb.sql.binder.inline_subqueries import inlined
+from txndb.sql.binder.overloads import visible_functions
+from txndb.sql.binder.row_subqueries import RowQuery
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.srf import call_of
+from txndb.sql.binder.subqueries import outer_aggregate, where_reached, with_applies
+from txndb.sql.binder.subscripts import bind_access, root_of, with_part
+from txndb.sql.binder.user_aggregates import as_aggregate
+from txndb.sql.binder.views import star_text
+from txndb.sql.binder.windows import Windows, bind_call, is_window_function
+from txndb.sql.bridge import yield_point
+from txndb.sql.functions.arrays import accumulated
+from txndb.sql.functions.ordered_sets import ORDERED_SETS
+from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import WithPart
+from txndb.sql.plan.expr import (
+    And,
+    Bound,
+    Call,
+    Case,
+    Coalesce,
+    Col,
+    Const,
+    Extreme,
+    Grouping,
+    InSet,
+    IsDistinct,
+    IsTest,
+    Let,
+    MakeArray,
+    Not,
+    Operand,
+    Or,
+    Param,
+    Quantified,
+    SetCall,
+    is_volatile,
+    transform,
+)
+from txndb.sql.plan.logical import ApplyKind, Logical, Project, SortItem
+from txndb.sql.types import network
+from txndb.sql.types.core import (
+    BOOL,
+    INT4,
+    ROW_TYPES,
+    TEXT,
+    UNKNOWN,
+    SqlType,
+    array_of,
+    element_of,
+    row_type,
+    type_by_oid,
+)
+from txndb.sql.types.ordering import group_key
+
+COLLATIONS: Final = ("default", "C", "POSIX", "ucs_basic", "C.UTF-8")
+"""Names of the one collation there is."""
+BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
+
+
+class ExprBinder:
+    """Binds expressions in one scope. `clause` names the place for error messages ("WHERE")."""
+
+    def __init__(
+        self,
+        statement: Statement,
+        scope: Scope,
+        bind_query: BindQuery,
+        *,
+        clause: str = "",
+        aggregates: bool = False,
+    ) -> None:
+        self.st = statement
+        self.scope = scope
+        self.bind_query = bind_query
+        self.clause = clause
+        self.aggregates_allowed = aggregates
+        self.applies: list[tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]] = []
+        """Subqueries met so far, to be put below what uses them."""
+        self.for_subqueries: dict[Col, Bound] = {}
+        """Aggregates of this query that are written in them, by the column they read."""
+        self.direct: list[Bound] = []
+        """The arguments before WITHIN GROUP, which are computed for each row and must be the same in a group."""
+        self.positions: dict[int, int] = {}
+        """Column id -> where it was first named, for errors about grouping."""
+        self.windows: Windows | None = None
+        """The named windows where window functions are allowed."""
+        self.sets_allowed = False
+        """Whether a call may return a set."""
+        self._inside_aggregate = False
+        self._inside_window = False
+
+    # --- entry points
+
+    def bind(self, node: ast.Expr) -> Bound:
+        """Bind one expression; a literal of unknown type stays unknown."""
+        yield_point()
+        try:
+            return _HANDLERS[type(node)](self, node)
+        except KeyError:
+            raise FeatureNotSupportedError(
+                f"{type(node).__name__} expressions are not supported", position=node.pos
+            ) from None
+        except TxndbError as error:
+            if not error.position:
+                error.position = node.pos
+            raise
+
+    def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Bound:
+        """Bind and coerce (context i(mplicit), a(ssignment), e(xplicit))."""
+        return coerce(self.st, self.bind(node), target, context, position=node.pos)
+
+    def bind_known(self, node: ast.Expr) -> Bound:
+        """Bind; what is still unknown becomes text, as in PostgreSQL's target lists."""
+        bound = self.bind(node)
+        return coerce(self.st, bound, TEXT, "i") if bound.type.oid == UNKNOWN.oid else bound
+
+    def bind_condition(self, node: ast.Expr, what: str) -> Bound:
+        """Bind a boolean; 42804 otherwise."""
+        bound = self.bind(node)
+        if bound.type.oid == UNKNOWN.oid:
+            return coerce(self.st, bound, BOOL, "i", position=node.pos)
+        if bound.type.oid != BOOL.oid:
+            raise sql_error(
+                "42804",
+                f"argument of {what} must be type boolean, not type {type_display(bound.type)}",
+                position=node.pos,
+            )
+        return bound
+
+    def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Bound, bool, bool], ...]:
+        """The keys of an ORDER BY inside an expression: (key, descending, NULLs first)."""
+        items = [sort_item(self, key) for key in keys]
+        return tuple((item.expr, item.descending, item.nulls_first) for item in items)
+
+    def take_applies(self, plan: Logical) -> Logical:
+        """Put the subqueries met so far over `plan`."""
+        plan = with_applies(self.st, plan, self.applies)
+        self.applies = []
+        return plan
+
+    # --- names
+
+    def _column(self, node: ast.ColumnRef) -> Bound:
+        try:
+            return self._named_value(node)
+        except SqlError as error:
+            return self._computed_field(error, replace(node, parts=node.parts[:-1]), node.parts[-1])
+
+    def _computed_field(self, error: SqlError, row: ast.Expr, name: str) -> Bound:
+        """`row.name` is `name(row)` where there is no such field; `error` if there is no such function either."""
+        functions = (
+            visible_functions(self.st, (name,)) if error.code == "42703" and row != ast.ColumnRef(()) else []
+        )
+        if not any(f.inputs and f.inputs[0].type_oid >= ROW_TYPES for _, f in functions):
+            raise error
+        return self.bind(ast.FunctionCall((name,), (row,), pos=row.pos))
+
+    def _named_value(self, node: ast.ColumnRef) -> Bound:
+        found: Bound
+        if (
+            self.st.variables is not None and node.pos
+        ):  # a kept expression, which has no positions, knows of none
+            found = self.st.variables.resolve(
+                self.st, node, partial(resolve_column, self.st, self.scope, node)
+            )
+        else:
+            found = resolve_column(self.st, self.scope, node)
+        if isinstance(found, Col):
+            self.positions.setdefault(found.id, node.pos)
+        return found
+
+    def _star_value(self, node: ast.Star) -> Bound:
+        """`t.*` as one value is the row."""
+        table = node.qualifier[-1] if node.qualifier else ""
+        found = whole_row(self.st, self.scope, table)
+        if found is None:
+            raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
+        return found
+
+    def _field(self, node: ast.FieldSelect) -> Bound:
+        """`(t).a` is `t.a`; other row values know their fields by their type."""
+        base = node.base
+        if isinstance(base, ast.ColumnRef) and len(base.parts) == 1 and not self.scope.lookup(base.parts):
+            try:
+                return resolve_column(
+                    self.st, self.scope, ast.ColumnRef((*base.parts, node.field), pos=base.pos)
+                )
+            except TxndbError as error:
+                if error.code != "42P01":
+                    raise
+        row = self.bind(base)
+        try:
+            return named_field(self.st, row, node.field, base.pos)
+        except SqlError as error:
+            return self._computed_field(error, base, node.field)
+
+    def _with_part(self, node: WithPart) -> Bound:
+        old = self.bind(root_of(node.target))
+        return with_part(self, node.target, old, partial(coerce_anyhow, self.st, self.bind(node.value)))
+
+    def in_domain(self, value: Bound, domain_id: int) -> Bound:
+        """The value, which fails where it breaks the constraints of that domain, or of those of its fields."""
+        return constrained(
+            self.st, value, domain_id, lambda scope: ExprBinder(self.st, scope, self.bind_query)
+        )
+
+    def _lazily(self, bind: Callable[[], Bound]) -> Bound:
+        """An expression with branches: its subqueries have no effect unless they are reached."""
+        st, first = self.st, len(self.applies)
+        before, st.calls = st.calls, False
+        made = bind()
+        made = inlined(st, self.applies, made, first) if st.calls else where_reached(self, made, first)
+        st.calls |= before
+        return made
+
+    def _param(self, node: ast.Param) -> Bound:
+        return self.st.param(node.index, node.pos)
+
+    def _literal(self, node: ast.Literal) -> Bound:
+        return fns.literal(node)
+
+    # --- operators
+
+    def _unary(self, node: ast.Unary) -> Bound:
+        if node.op == "-" and isinstance(node.arg, ast.Literal):
+            negated = fns.negative_literal(node.arg)
+            if negated is not None:
+                return negated
+        return self.operator(node.op, None, self.bind(node.arg), node.pos)
+
+    def _binary(self, node: ast.Binary) -> Bound:
+        if node.op == "OVERLAPS":
+            return self._overlaps(node)
+        if isinstance(node.left, ast.RowExpr) and isinstance(node.right, ast.RowExpr):
+            return self._row_comparison(node.op, node.left, node.right, node.pos)
+        if isinstance(node.left, ast.RowExpr) and isinstance(node.right, ast.ScalarSubquery):
+            pairs = RowQuery(self, self.values_of(node.left), node.right.query, node.pos).single()
+            return self._compared(node.op, pairs, node.pos)
+        return self.operator(node.op, self.bind(node.left), self.bind(node.right), node.pos)
+
+    def _overlaps(self, node: ast.Binary) -> Bound:
+        args: list[Bound] = []
+        for side, word in ((node.left, "left"), (node.right, "right")):
+            if not isinstance(side, ast.RowExpr) or len(side.items) != 2:
+                message = f"wrong number of parameters on {word} side of OVERLAPS expression"
+                raise sql_error("42601", message, position=side.pos)
+            args += [self.bind(item) for item in side.items]
+        return self.function("overlaps", args, node.pos)
+
+    def operator(self, name: str, left: Bound | None, right: Bound, position: int = 0) -> Bound:
+        """An operator over bound arguments."""
+        try:
+            return fns.make_operator(self.st, name, left, right)
+        except TxndbError as error:
+            error.position = error.position or position
+            raise
+
+    def _row_comparison(self, op: str, left: ast.RowExpr, right: ast.RowExpr, position: int) -> Bound:
+        ours, theirs = self.values_of(left), self.values_of(right)
+        if len(ours) != len(theirs):
+            raise sql_error("42601", "unequal number of entries in row expressions", position=position)
+        return self._compared(op, list(zip(ours, theirs, strict=True)), position)
+
+    def values_of(self, row: ast.RowExpr) -> list[Bound]:
+        """The items of a row, with stars written out."""
+        values: list[Bound] = []
+        for item in row.items:
+            if isinstance(item, ast.FieldSelect) and item.field == "*":
+                values += [field for _, field in all_fields(self.st, self.bind(item.base))]
+            elif isinstance(item, ast.Star):
+                values += row_fields(self.bind(item))
+                self._write_out(item)
+            else:
+                values.append(self.bind(item))
+        return values
+
+    def _write_out(self, star: ast.Star) -> None:
+        """In a view, a row has the columns of now, where their names tell them apart."""
+        if self.st.stars is not None:
+            table = star.qualifier[-1]
+            scope = next(one for one in self.scope.outwards() if one.has_table(table))
+            columns = [column for column in scope.columns if column.table == table and column.listed]
+            if len({column.name for column in columns}) == len(columns) > 0:
+                self.st.stars[star.pos] = star_text(columns)
+
+    def _compared(self, op: str, pairs: list[tuple[Bound, Bound]], position: int) -> Bound:
+        if not pairs:
+            raise FeatureNotSupportedError("cannot compare rows of zero length", position=position)
+        if op in ("=", "<>"):
+            parts = tuple(self.operator(op, a, b, position) for a, b in pairs)
+            if len(parts) == 1:
+                return parts[0]
+            return And(BOOL, parts) if op == "=" else Or(BOOL, parts)
+        if op not in ("<", "<=", ">", ">="):
+            raise FeatureNotSupportedError(f"operator {op} on rows is not supported", position=position)
+        result = self.operator(op, *pairs[-1], position)
+        strict = op[0]
+        for a, b in reversed(pairs[:-1]):
+            equal = self.operator("=", a, b, position)
+            result = Or(BOOL, (self.operator(strict, a, b, position), And(BOOL, (equal, result))))
+        return result
+
+    def _bool_op(self, node: ast.BoolOp) -> Bound:
+        args = (self.bind_condition(a, node.op) for a in node.args)
+        if node.op == "AND" and self.clause in ("WHERE", "JOIN conditions"):
+            return And(BOOL, tuple(args))  # the planner puts the other conditions before the subqueries
+        return self._lazily(lambda: (And if node.op == "AND" else Or)(BOOL, tuple(args)))
+
+    def _not(self, node: ast.Not) -> Bound:
+        return Not(BOOL, self.bind_condition(node.arg, "NOT"))
+
+    def _is_test(self, node: ast.IsTest) -> Bound:
+        if node.test != "NULL":
+            arg = self.bind_condition(node.arg, f"IS {'NOT ' if node.negated else ''}{node.test}")
+            return IsTest(BOOL, arg, node.test, node.negated)
+        if isinstance(node.arg, ast.RowExpr) and node.arg.items:
+            parts = tuple(IsTest(BOOL, value, "NULL", node.negated) for value in self.values_of(node.arg))
+            return And(BOOL, parts) if len(parts) > 1 else parts[0] if parts else Const(BOOL, True)
+        bound = self.bind(node.arg)
+        fields = row_fields(bound) if isinstance(node.arg, ast.ColumnRef | ast.Star) else ()
+        if fields:
+            tests = tuple(IsTest(BOOL, f, "NULL", node.negated) for f in fields)
+            return And(BOOL, tests) if len(tests) > 1 else tests[0]
+        if bound.type.kind == "record":
+            return row_null_test(bound, node.negated)
+        return IsTest(BOOL, bound, "NULL", node.negated)
+
+    def _is_distinct(self, node: ast.IsDistinct) -> Bound:
+        left, right = node.left, node.right
+        if isinstance(left, ast.RowExpr) and isinstance(right, ast.RowExpr):
+            equal = self._row_comparison("=", left, right, node.pos)
+        else:
+            equal = self.operator("=", self.bind(left), self.bind(right), node.pos)
+        parts = equal.args if isinstance(equal, And) else (equal,)
+        tests = tuple(IsDistinct(BOOL, part, node.negated) for part in parts if isinstance(part, Call))
+        if len(tests) == 1:
+            return tests[0]
+        return And(BOOL, tests) if node.negated else Or(BOOL, tests)
+
+    def _like(self, node: ast.Like) -> Bound:
+        arg, pattern = self.bind(node.arg), self.bind(node.pattern)
+        if node.kind == "SIMILAR TO":
+            escape = self.bind(node.escape) if node.escape else None
+            args = [pattern] if escape is None else [pattern, escape]
+            converted = self.function("similar_to_escape", args, node.pos)
+            return self.operator("!~" if node.negated else "~", arg, converted, node.pos)
+        if node.escape is not None:
+            pattern = self.function("like_escape", [pattern, self.bind(node.escape)], node.pos)
+        op = ("!" if node.negated else "") + ("~~" if node.kind == "LIKE" else "~~*")
+        return self.operator(op, arg, pattern, node.pos)
+
+    def _between(self, node: ast.Between) -> Bound:
+        arg, low, high = self.bind(node.arg), self.bind(node.low), self.bind(node.high)
+        inside: Bound = self._range(arg, low, high, node.pos)
+        if node.symmetric:
+            inside = Or(BOOL, (inside, self._range(arg, high, low, node.pos)))
+        return Not(BOOL, inside) if node.negated else inside
+
+    def _range(self, arg: Bound, low: Bound, high: Bound, position: int) -> Bound:
+        first = self.operator(">=", arg, low, position)
+        return And(
+            BOOL, (first, self.operator("<=", retyped(self.st, arg), retyped(self.st, high), position))
+        )
+
+    def _in_list(self, node: ast.InList) -> Bound:
+        if isinstance(node.arg, ast.RowExpr):
+            return self._row_in_list(node, node.arg)
+        arg = self.bind(node.arg)
+        items = [self.bind(item) for item in node.items]
+        plain, others = fns.in_list(self.st, arg, items)
+        parts = plain + tuple(self.operator("=", arg, item, node.pos) for item in others)
+        test = parts[0] if len(parts) == 1 else Or(BOOL, parts)
+        return Not(BOOL, test) if node.negated else test
+
+    def _row_in_list(self, node: ast.InList, row: ast.RowExpr) -> Bound:
+        parts = []
+        for item in node.items:
+            if not isinstance(item, ast.RowExpr):
+                raise sql_error("42601", "a row can be compared with rows only", position=item.pos)
+            parts.append(self._row_comparison("=", row, item, node.pos))
+        result = parts[0] if len(parts) == 1 else Or(BOOL, tuple(parts))
+        return Not(BOOL, result) if node.negated else result
+
+    # --- subqueries
+
+    def subquery(self, query: ast.Query, kind: ApplyKind, position: int = 0) -> tuple[Logical, Col]:
+        """Bind a subquery and note it; the column that will hold its result."""
+        plan, inner = self.inner_query(query)
+        if kind != "exists" and len(plan.columns) != 1:
+            member = kind == "set" and len(plan.columns)
+            message = "subquery has too many columns" if member else "subquery must return only one column"
+            raise sql_error("42601", message, position=position or query.pos)
+        first = plan.columns[0].type if plan.columns else INT4
+        result = {"exists": BOOL, "scalar": first}.get(kind)
+        if result is None:
+            result = array_of(first) if kind == "array" else first
+        column = self.apply(plan, inner, kind, result)
+        if kind == "scalar":
+            self.st.domains[column.id] = self.st.domains.get(plan.columns[0].id, 0)
+        return plan, column
+
+    def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
+        """A subquery's plan, and its scope, which tells what it reads here."""
+        inner = Scope(self.scope, self)
+        plan, _ = self.bind_query(query, inner)
+        for outer, _ in inner.outer.values():
+            self.positions.setdefault(outer.id, query.pos)
+        return plan, inner
+
+    def apply(self, plan: Logical, inner: Scope, kind: ApplyKind, type_: SqlType) -> Col:
+        """Note a subquery; the column that will hold its result."""
+        col = self.st.new_col(type_, kind)
+        self.applies.append((col, plan, kind, tuple(inner.outer.values())))
+        return col
+
+    def _scalar_subquery(self, node: ast.ScalarSubquery) -> Bound:
+        return self.subquery(node.query, "scalar", node.pos)[1]
+
+    def _exists(self, node: ast.Exists) -> Bound:
+        return self.subquery(node.query, "exists")[1]
+
+    def _array_subquery(self, node: ast.ArraySubquery) -> Bound:
+        plan, values = self.subquery(node.query, "array", node.pos)
+        if not plan.columns[0].type.element:
+            return values
+        return Call(plan.columns[0].type.base, "array of arrays", (values,), accumulated)
+
+    def _in_subquery(self, node: ast.InSubquery) -> Bound:
+        result = self._member("=", node.arg, node.query, node.pos)
+        return Not(BOOL, result) if node.negated else result
+
+    def _member(self, op: str, left: ast.Expr, query: ast.Query, position: int) -> Bound:
+        if isinstance(left, ast.RowExpr):
+            return RowQuery(self, self.values_of(left), query, position).quantified(op, every=False)
+        arg = self.bind(left)
+        plan, col = self.subquery(query, "set", position)
+        compared = self.operator(op, arg, Col(col.type, -1), position)
+        sides = [side.type for side in compared.children()]
+        target = common_type(sides, "IN").base  # a modifier would round or cut the value that is looked for
+        arg = coerce(self.st, arg, target, "i", position=position)
+        if col.type.oid != target.oid:
+            self._coerce_subquery(plan, target)
+        equal = self.operator(op, arg, Col(target, col.id), position)
+        key = None if fns.plain_equality(target) else group_key(target)
+        if not isinstance(equal, Call) or (key is None and not fns.plain_equality(target)):
+            raise FeatureNotSupportedError("IN (subquery) on these types is not supported", position=position)
+        if key is not None:  # both sides as what they are equal by
+            arg = Call(target, f"key {target.oid}", (arg,), key)
+            self._keyed_subquery(target, key)
+        return InSet(BOOL, arg, Col(target, col.id, "members"))
+
+    def _keyed_subquery(self, type_: SqlType, key: Callable[[Any], Any]) -> None:
+        """Make the last subquery give what its values are equal by."""
+        col, plan, kind, outer = self.applies[-1]
+        keyed = Call(type_, f"key {type_.oid}", (plan.columns[0],), key)
+        project = Project((self.st.new_col(type_, "key"),), plan, (keyed,))
+        self.applies[-1] = (col, project, kind, outer)
+
+    def _coerce_subquery(self, plan: Logical, target: SqlType) -> None:
+        """Make the last subquery give its column as `target`."""
+        col, _, kind, outer = self.applies[-1]
+        old = plan.columns[0]
+        project = Project((self.st.new_col(target, old.name),), plan, (coerce(self.st, old, target, "i"),))
+        self.applies[-1] = (col, project, kind, outer)
+
+    def _quantified_subquery(self, node: ast.QuantifiedSubquery) -> Bound:
+        if (node.op, node.quantifier) == ("=", "ANY"):
+            return self._member("=", node.left, node.query, node.pos)
+        if (node.op, node.quantifier) == ("<>", "ALL"):
+            return Not(BOOL, self._member("=", node.left, node.query, node.pos))
+        if isinstance(node.left, ast.RowExpr):
+            rows = RowQuery(self, self.values_of(node.left), node.query, node.pos)
+            return rows.quantified(node.op, every=node.quantifier == "ALL")
+        left = self.bind(node.left)
+        plan, col = self.subquery(node.query, "array", node.pos)
+        every = node.quantifier == "ALL"
+        if not plan.columns[0].type.element:
+            return self._quantify(node.op, left, col, every, node.pos)
+        # Arrays make no array of arrays, so each travels as a row of one field.
+        call = self._element_test(node.op, left, plan.columns[0], node.pos)
+        row = MakeArray(row_type([(call.args[1].type, "f1")]), call.args[1:])
+        members, outer = self.st.new_col(row.type, "rows"), self.applies[-1][3]
+        self.applies[-1] = (
+            members,
+            Project((self.st.new_col(row.type, "row"),), plan, (row,)),
+            "list",
+            outer,
+        )
+        compare = partial(_with_only_field, fns.plain_callable(call))
+        return Quantified(BOOL, call.args[0], members, compare, node.op, every)
+
+    def _quantified_array(self, node: ast.QuantifiedArray) -> Bound:
+        return self._quantify(
+            node.op, self.bind(node.left), self.bind(node.array), node.quantifier == "ALL", node.pos
+        )
+
+    def _quantify(self, op: str, left: Bound, array: Bound, every: bool, position: int) -> Bound:
+        if array.type.oid == UNKNOWN.oid:
+            base = left.type if left.type.oid != UNKNOWN.oid else TEXT
+            array = coerce(self.st, array, array_of(base.base), "i", position=position)
+        element = element_of(array.type)
+        if element is None:
+            raise sql_error("42809", "op ANY/ALL (array) requires array on right side", position=position)
+        probe = Col(element, -1)
+        call = self._element_test(op, left, probe, position)
+        if call.args[1] != probe:
+            array = coerce(self.st, array, array_of(call.args[1].type.base), "i", position=position)
+        return Quantified(BOOL, call.args[0], array, fns.plain_callable(call), op, every)
+
+    def _element_test(self, op: str, left: Bound, element: Bound, position: int) -> Call:
+        """The comparison that ANY or ALL makes with each element."""
+        names = {"LIKE": "~~", "ILIKE": "~~*", "NOT LIKE": "!~~", "NOT ILIKE": "!~~*"}
+        call = fns.without_time_zone(self.st, self.operator(names.get(op, op), left, element, position))
+        if not isinstance(call, Call) or len(call.args) != 2:
+            raise FeatureNotSupportedError(
+                "this operator with ANY or ALL is not supported", position=position
+            )
+        if call.type.oid != BOOL.oid:
+            raise sql_error(
+                "42809", "op ANY/ALL (array) requires operator to yield boolean", position=position
+            )
+        return call
+
+    # --- constructors and conditionals
+
+    def _case(self, node: ast.Case) -> Bound:
+        return self._lazily(partial(self._branches, node))
+
+    def _branches(self, node: ast.Case) -> Bound:
+        if node.operand is None:
+            return self._searched_case(node, None)
+        return _named(self.bind(node.operand), lambda operand: self._searched_case(node, operand))
+
+    def _searched_case(self, node: ast.Case, operand: Bound | None) -> Bound:
+        conditions: list[Bound] = []
+        for when in node.whens:
+            if operand is None:
+                conditions.append(self.bind_condition(when.condition, "CASE/WHEN"))
+            else:
+                conditions.append(self.operator("=", operand, self.bind(when.condition), when.pos))
+        results = [self.bind(when.result) for when in node.whens]
+        otherwise = self.bind(node.otherwise) if node.otherwise is not None else Const(UNKNOWN, None)
+        places = [
+            start_of(node.otherwise) if node.otherwise is not None else node.pos,
+            *(start_of(w.result) for w in node.whens),
+        ]
+        unified = unify(self.st, [otherwise, *results], "CASE", positions=places)
+        return Case(unified[0].type, tuple(zip(conditions, unified[1:], strict=True)), unified[0])
+
+    def _cast(self, node: ast.Cast) -> Bound:
+        domain = find_domain(self.st, node.type.parts, node.type.pos)
+        return self.in_domain(self._cast_value(node), domain.id if domain is not None else 0)
+
+    def _cast_value(self, node: ast.Cast) -> Bound:
+        target = resolve_type_name(self.st, node.type)
+        element = element_of(target)
+        if isinstance(node.arg, ast.ArrayExpr) and element is not None:
+            items = node.arg.items
+            if not any(isinstance(item, ast.ArrayExpr) for item in items):
+                # Each is of the array's type at once: ARRAY['1.5', 1]::numeric[] has no integer in it.
+                found = [coerce(self.st, self.bind(i), element, "e", position=node.pos) for i in items]
+                return MakeArray(target, tuple(found))
+            return MakeArray(
+                target, tuple(self._cast_value(msgspec.structs.replace(node, arg=i)) for i in items)
+            )
+        return coerce(self.st, self.bind(node.arg), target, "e", position=node.pos)
+
+    def _collate(self, node: ast.Collate) -> Bound:
+        name = node.collation.name
+        if name not in COLLATIONS:
+            raise sql_error(
+                "42704", f'collation "{name}" for encoding "UTF8" does not exist', position=node.pos
+            )
+        bound = self.bind(node.arg)
+        type_ = element_of(bound.type) or bound.type
+        if type_.category not in "SX":
+            message = f"collations are not supported by type {type_display(bound.type)}"
+            raise sql_error("42804", message, position=node.pos)
+        return bound
+
+    def _array(self, node: ast.ArrayExpr) -> Bound:
+        if not node.items:
+            raise sql_error(
+                "42P18",
+                "cannot determine type of empty array",
+                hint="Explicitly cast to the desired type, for example ARRAY[]::integer[].",
+                position=node.pos,
+            )
+        items = self._unified(node.items, "ARRAY")
+        element = items[0].type
+        return MakeArray(array_of(element.base) if element.category != "A" else element, tuple(items))
+
+    def _row(self, node: ast.RowExpr) -> Bound:
+        items = [
+            coerce(self.st, v, TEXT, "i") if v.type.oid == UNKNOWN.oid else v for v in self.values_of(node)
+        ]
+        names = [f"f{at}" for at in range(1, len(items) + 1)]
+        type_ = row_type(zip([item.type for item in items], names, strict=True))
+        return MakeArray(type_, tuple(items))
+
+    def _default(self, node: ast.Default) -> Bound:
+        raise sql_error("42601", "DEFAULT is not allowed in this context", position=node.pos)
+
+    def _named_argument(self, node: ast.NamedArg) -> Bound:
+        raise FeatureNotSupportedError("named arguments are not supported", position=node.pos)
+
+    def _subscript(self, node: ast.Subscript | ast.Slice) -> Bound:
+        return bind_access(self, node)
+
+    # --- functions
+
+    def _value_function(self, node: ast.SqlValueFunction) -> Bound:
+        return fns.value_function(self.st, node)
+
+    def _function(self, node: ast.FunctionCall) -> Bound:
+        name = node.name[-1]
+        special = _SPECIAL.get(name) if len(node.name) == 1 else None
+        if special is not None:
+            return special(self, node)
+        own = bind_routine(self, node)
+        if own is not None:
+            if isinstance(own, SetCall):
+                self._must_allow_sets(node)
+            return as_aggregate(self, node, own, self.applied)
+        node = by_position(node)
+        if node.within:
+            self.direct += [self.bind(arg) for arg in node.args]
+        if node.within and node.over is None and name in HYPOTHETICAL:
+            return self.bind(as_counts(node))
+        if node.within and name not in (*ORDERED_SETS, *HYPOTHETICAL):
+            args = [self.bind(arg) for arg in (*node.args, *(key.expr for key in node.within))]
+            if fns.is_aggregate(name):
+                fns.make_aggregate(self.st, node, args, None, ())  # 42883 comes first
+            message = f"{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"
+            raise sql_error("42809", message, position=node.pos)
+        if node.within and node.over is not None:
+            raise FeatureNotSupportedError(f"OVER is not supported for ordered-set aggregate {name}")
+        if node.over is not None:
+            return self._window_function(node)
+        if is_window_function(name):
+            raise sql_error("42809", f"window function {name} requires an OVER clause", position=node.pos)
+        if fns.is_set_returning(self.st, name, len(node.args)):
+            return self._set(node)
+        if fns.is_aggregate(name) and (node.star or node.args or node.within or name == "count"):
+            return self._aggregate(node)
+        if node.star or node.distinct or node.filter is not None or node.order_by:
+            what = "DISTINCT" if node.distinct else "FILTER" if node.filter is not None else "*"
+            raise sql_error(
+                "42809", f"{what} specified, but {name} is not an aggregate function", position=node.pos
+            )
+        args = [self.bind(arg) for arg in node.args]
+        if node.variadic and args[-1].type.oid != UNKNOWN.oid and element_of(args[-1].type) is None:
+            message = "VARIADIC argument must be an array"
+            raise sql_error("42804", message, position=start_of(node.args[-1]))
+        return self.function(name, args, node.pos, schema=node.name[:-1], variadic=node.variadic)
+
+    def function(
+        self,
+        name: str,
+        args: Sequence[Bound],
+        position: int = 0,
+        schema: tuple[str, ...] = (),
+        *,
+        variadic: bool = False,
+    ) -> Bound:
+        """A function over bound arguments."""
+        try:
+            return fns.make_function(self.st, name, list(args), schema, variadic=variadic)
+        except TxndbError as error:
+            error.position = error.position or position
+            raise
+
+    def _must_allow_sets(self, node: ast.FunctionCall) -> None:
+        if self._inside_aggregate or self._inside_window:
+            what = "aggregate" if self._inside_aggregate else "window"
+            raise FeatureNotSupportedError(
+                f"{what} function calls cannot contain set-returning function calls",
+                hint="You might be able to move the set-returning function into a LATERAL FROM item.",
+                position=node.pos,
+            )
+        if not self.sets_allowed:
+            where = self.clause or "this context"
+            raise FeatureNotSupportedError(
+                f"set-returning functions are not allowed in {where}", position=node.pos
+            )
+
+    def _set(self, node: ast.FunctionCall) -> Bound:
+        """A call that returns a set."""
+        self._must_allow_sets(node)
+        made = fns.bind_set(self.st, node, [self.bind(arg) for arg in node.args], node.pos)
+        return call_of(*made, node.pos)
+
+    def _window_function(self, node: ast.FunctionCall) -> Bound:
+        if self._inside_aggregate:
+            message = "aggregate function calls cannot contain window function calls"
+            raise sql_error("42803", message, position=node.pos)
+        if self._inside_window:
+            raise sql_error("42P20", "window function calls cannot be nested", position=node.pos)
+        if self.windows is None:
+            where = self.clause or "this context"
+            raise sql_error("42P20", f"window functions are not allowed in {where}", position=node.pos)
+        self._inside_window = True
+        try:
+            return bind_call(self, node, self.windows)
+        finally:
+            self._inside_window = False
+
+    def applied(self, name: tuple[str, ...], args: Sequence[Bound]) -> Bound:
+        """Any function, a user's too, over bound arguments."""
+        scope, names = Scope(), list(map(str, range(len(args))))
+        scope.add_table("", names, args)
+        call = ast.FunctionCall(name, tuple(ast.ColumnRef((one,)) for one in names))
+        return ExprBinder(self.st, scope, self.bind_query).bind(call)
+
+    def _probe(self) -> ExprBinder:
+        return ExprBinder(self.st, self.scope, self.bind_query)
+
+    def _aggregate(self, node: ast.FunctionCall) -> Bound:
+        if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
+            return outer
+        if self._inside_aggregate:
+            raise sql_error("42803", "aggregate function calls cannot be nested", position=node.pos)
+        if not self.aggregates_allowed:
+            where = self.clause or "this context"
+            raise sql_error("42803", f"aggregate functions are not allowed in {where}", position=node.pos)
+        name = node.name[-1]
+        if name in ORDERED_SETS and not node.within:
+            types = ", ".join(type_display(self.bind(arg).type) for arg in node.args)
+            raise sql_error("42883", f"function {name}({types}) does not exist", position=node.pos)
+        if node.within:
+            node = msgspec.structs.replace(
+                node, args=(*(key.expr for key in node.within), *node.args), order_by=node.within
+            )
+        self._inside_aggregate = True
+        try:
+            args = [self.bind(arg) for arg in node.args]
+            condition = self.bind_condition(node.filter, "FILTER") if node.filter is not None else None
+            order = self.sort_keys(node.order_by)
+            for key, item in zip(node.order_by, order, strict=True):
+                if node.distinct and item[0] not in args:
+                    raise sql_error(
+                        "42P10",
+                        "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
+                        position=key.expr.pos,
+                    )
+        finally:
+            self._inside_aggregate = False
+        return fns.make_aggregate(self.st, node, args, condition, order)
+
+    def _unified(self, nodes: Sequence[ast.Expr], what: str) -> list[Bound]:
+        return unify(self.st, [self.bind(n) for n in nodes], what, positions=[start_of(n) for n in nodes])
+
+    def _grouping(self, node: ast.FunctionCall) -> Bound:
+        if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
+            return outer
+        if not self.aggregates_allowed:
+            where = self.clause or "this context"
+            message = f"grouping operations are not allowed in {where}"
+            raise sql_error("42803", message, position=node.pos)
+        return Grouping(INT4, tuple(self.bind(arg) for arg in node.args))
+
+    def _coalesce(self, node: ast.FunctionCall) -> Bound:
+        return self._lazily(partial(self._first_known, node))
+
+    def _first_known(self, node: ast.FunctionCall) -> Bound:
+        args = self._unified(node.args, "COALESCE")
+        return args[0] if len(args) == 1 else Coalesce(args[0].type, tuple(args))
+
+    def _nullif(self, node: ast.FunctionCall) -> Bound:
+        if len(node.args) != 2:
+            raise sql_error("42601", "NULLIF requires two arguments", position=node.pos)
+        first, right = self.bind(node.args[0]), self.bind(node.args[1])
+
+        def body(left: Bound) -> Bound:
+            equal = self.operator("=", left, right, node.pos)
+            value = left if left.type.kind == "record" else equal.children()[0]  # as the operator takes it
+            if value.type.oid == network.CIDR:  # PostgreSQL compares it as INET
+                value = coerce(self.st, value, type_by_oid(network.INET), "i")
+            return Case(value.type, ((equal, Const(value.type, None)),), value)
+
+        return _named(first, body)
+
+    def _extreme(self, node: ast.FunctionCall) -> Bound:
+        name = node.name[-1]
+        args = self._unified(node.args, name.upper())
+        probe = Col(args[0].type, -1)
+        less = self.operator("<", probe, probe, node.pos)
+        assert isinstance(less, Call)
+        return Extreme(args[0].type, tuple(args), name == "greatest", fns.binary_callable(self.st, less))
+
+
+def _with_only_field(compare: Callable[[Any, Any], Any], value: Any, row: tuple[Any]) -> Any:
+    return None if row[0] is None else compare(value, row[0])
+
+
+def _named(value: Bound, make: Callable[[Bound], Bound]) -> Bound:
+    """What `make` gives of a value that it names several times."""
+    if not is_volatile(value):
+        return make(value)
+    body = make(Operand(value.type))
+    return Let(body.type, value, body)
+
+
+def start_of(node: ast.Expr) -> int:
+    """Where an expression begins (an operator's position is its own)."""
+    found = [node.pos]
+    stack: list[object] = [node]
+    while stack:
+        item = stack.pop()
+        if isinstance(item, tuple):
+            stack.extend(item)
+        elif isinstance(item, ast.Expr):
+            found.append(item.pos)
+            stack.extend(getattr(item, field) for field in item.__struct_fields__)
+    return min(p for p in found if p) if any(found) else 0
+
+
+def target_places(body: ast.QueryBody, width: int) -> list[int]:
+    """Where a query's output columns are written; its beginning where that cannot be told."""
+    at = body
+    while isinstance(at, ast.SetOperation | ast.Query):
+        at = at.operands[0] if isinstance(at, ast.SetOperation) else at.body
+    exprs: Sequence[ast.Expr] = ()
+    if isinstance(at, ast.Select):
+        exprs = [target.expr for target in at.targets]
+    elif isinstance(at, ast.Values):
+        exprs = at.rows[0]
+    places = [start_of(expr) for expr in exprs[:width]]
+    return places if len(places) == width else [body.pos] * width
+
+
+def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Bound | None = None) -> SortItem:
+    """A sort key with PostgreSQL's place for NULLs: last ascending, first descending."""
+    if expr is None:
+        expr = binder.bind_known(key.expr)
+    fns.must_compare(expr.type, key.expr.pos, "ordering")
+    nulls_first = key.descending if key.nulls is None else key.nulls == "FIRST"
+    return SortItem(expr, key.descending, nulls_first)
+
+
+def resolve_column(statement: Statement, scope: Scope, node: ast.ColumnRef) -> Bound:
+    """The column a name means, in this scope or an enclosing one (then a parameter)."""
+    if len(node.parts) > 2 and not statement.has_schema(node.parts[-3]):
+        raise _no_column(scope, node)
+    chain: list[Scope] = []
+    current: Scope | None = scope
+    while current is not None:
+        found = current.lookup(node.parts)
+        distinct = {c.col: c for c in found}
+        if len(distinct) > 1:
+            raise sql_error("42702", f'column reference "{node.parts[-1]}" is ambiguous', position=node.pos)
+        if found:
+            if chain and chain[-1].host is not None and isinstance(found[0].col, Col):
+                chain[-1].host.positions.setdefault(found[0].col.id, node.pos)
+            if statement.mentions is not None and node.pos and found[0].table:
+                statement.mentions.append(
+                    (found[0].relation_id, replace(node, parts=(found[0].table, found[0].name)))
+                )
+            return _through(statement, chain, found[0].read())
+        if len(node.parts) == 2 and current.has_table(node.parts[0]):
+            break  # the table hides one of the same name further out
+        chain.append(current)
+        current = current.parent
+    row = whole_row(statement, scope, node.parts[0]) if len(node.parts) == 1 else None
+    if row is None:
+        raise _no_column(scope, node)
+    return row
+
+
+def whole_row(statement: Statement, scope: Scope, table: str) -> Bound | None:
+    """A table's name used as a value: its row. Of an outer join's missing side it is NULL, where that can be told."""
+    chain: list[Scope] = []
+    current: Scope | None = scope
+    while current is not None and not current.has_table(table):
+        chain.append(current)
+        current = current.parent
+    if current is None or not table:
+        return None
+    fields = tuple(
+        _through(statement, chain, c.read()) for c in current.columns if c.table == table and c.listed
+    )
+    names = tuple(c.name for c in current.columns if c.table == table and c.listed)
+    type_ = type_of_row(statement, [c for c in current.columns if c.table == table and c.listed])
+    row = MakeArray(type_, fields, names)
+    mark = current.marks.get(table)
+    if mark is not None:
+        missing = IsTest(BOOL, _through(statement, chain, mark), "NULL", False)
+        return Case(type_, ((missing, Const(type_, None)),), row)
+    for column, field in zip(
+        (c for c in current.columns if c.table == table and c.listed), fields, strict=True
+    ):
+        # The target of a data change; items of FROM have a mark if they can be missing.
+        if isinstance(column.col, Col) and not column.col.nullable and current.schemas.get(table) is None:
+            return Case(type_, ((IsTest(BOOL, field, "NULL", False), Const(type_, None)),), row)
+    return row
+
+
+def row_fields(expr: Bound) -> tuple[Bound, ...]:
+    """The fields of a row constructor or a table's row; () of any other expression."""
+    if isinstance(expr, Case):
+        expr = expr.otherwise
+    return expr.items if isinstance(expr, MakeArray) and expr.type.kind == "record" else ()
+
+
+def _through(statement: Statement, chain: list[Scope], col: Bound) -> Bound:
+    """Seen from the innermost scope: the column itself, or the parameter it is handed down as."""
+    if not chain:
+        return col
+    if not isinstance(col, Col):
+        return transform(col, lambda e: _through(statement, chain, e) if isinstance(e, Col) else None)
+    top = chain[-1]
+    if top.parent is not None and top.parent.forbidden:
+        table = next((c.table for c in top.parent.columns if c.col == col), "")
+        detail = "The combining JOIN type must be INNER or LEFT for a LATERAL reference."
+        raise sql_error("42P10", f'invalid reference to FROM-clause entry for table "{table}"', detail=detail)
+    return top.handed_down(statement, col)
+
+
+def _no_column(scope: Scope, node: ast.ColumnRef) -> TxndbError:
+    if len(node.parts) > 4:
+        message = f"improper qualified name (too many dotted names): {'.'.join(node.parts)}"
+        return sql_error("42601", message, position=node.pos)
+    if len(node.parts) > 2 and all(s.schemas.get(node.parts[-2]) != node.parts[-3] for s in scope.outwards()):
+        table = node.parts[-2]
+        return sql_error(
+            "42P01",
+            f'invalid reference to FROM-clause entry for table "{table}"',
+            hint=f'There is an entry for table "{table}", but it cannot be referenced from this part of the query.',
+            position=node.pos,
+        )
+    if len(node.parts) > 1:
+        table = node.parts[-2]
+        current: Scope | None = scope
+        while current is not None:
+            if current.has_table(table):
+                return sql_error("42703", f"column {'.'.join(node.parts)} does not exist", position=node.pos)
+            current = current.parent
+        return sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
+    return sql_error("42703", f'column "{node.parts[0]}" does not exist', position=node.pos)
+
+
+_HANDLERS: dict[type, Callable[[ExprBinder, Any], Bound]] = {
+    ast.ColumnRef: ExprBinder._column,
+    ast.Star: ExprBinder._star_value,
+    ast.FieldSelect: ExprBinder._field,
+    ast.Default: ExprBinder._default,
+    WithPart: ExprBinder._with_part,
+    ast.NamedArg: ExprBinder._named_argument,
+    ast.Slice: ExprBinder._subscript,
+    ast.Param: ExprBinder._param,
+    ast.Literal: ExprBinder._literal,
+    ast.Unary: ExprBinder._unary,
+    ast.Binary: ExprBinder._binary,
+    ast.BoolOp: ExprBinder._bool_op,
+    ast.Not: ExprBinder._not,
+    ast.IsTest: ExprBinder._is_test,
+    ast.IsDistinct: ExprBinder._is_distinct,
+    ast.Like: ExprBinder._like,
+    ast.Between: ExprBinder._between,
+    ast.InList: ExprBinder._in_list,
+    ast.InSubquery: ExprBinder._in_subquery,
+    ast.QuantifiedArray: ExprBinder._quantified_array,
+    ast.QuantifiedSubquery: ExprBinder._quantified_subquery,
+    ast.Exists: ExprBinder._exists,
+    ast.ScalarSubquery: ExprBinder._scalar_subquery,
+    ast.ArraySubquery: ExprBinder._array_subquery,
+    ast.ArrayExpr: ExprBinder._array,
+    ast.Subscript: ExprBinder._subscript,
+    ast.RowExpr: ExprBinder._row,
+    ast.Case: ExprBinder._case,
+    ast.Cast: ExprBinder._cast,
+    ast.Collate: ExprBinder._collate,
+    ast.FunctionCall: ExprBinder._function,
+    ast.SqlValueFunction: ExprBinder._value_function,
+}
+
+_SPECIAL: dict[str, Callable[[ExprBinder, ast.FunctionCall], Bound]] = {
+    "coalesce": ExprBinder._coalesce,
+    "grouping": ExprBinder._grouping,
+    "nullif": ExprBinder._nullif,
+    "greatest": ExprBinder._extreme,
+    "least": ExprBinder._extreme,
+}
+
+__all__ = ["ExprBinder", "Param", "resolve_column", "sort_item", "start_of", "target_places"]

@@ -1,0 +1,108 @@
+"""Row values: their fields, and the tests for NULL that look at all of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from operator import itemgetter
+from typing import Any
+
+from txndb.errors import sql_error
+from txndb.sql.binder.scope import ScopeColumn, Statement
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.rowtypes import fields_of, row_type_of
+from txndb.sql.plan.expr import Bound, Call, Case, Col, Const, IsTest, Let, MakeArray, Operand
+from txndb.sql.plan.logical import Logical, Project
+from txndb.sql.types.core import BOOL, SqlType, row_type, type_owner
+from txndb.sql.types.nested.records import Record
+
+
+def field_at(row: Bound, at: int, type_: SqlType) -> Bound:
+    """A row value's field by its place."""
+    if isinstance(row, MakeArray):
+        return row.items[at]
+    return Call(type_, f"field {at}", (row,), itemgetter(at), f"({{0}})[{at}]")
+
+
+def _depend(st: Statement, type_: SqlType) -> None:
+    """A view that takes a row apart depends on its type."""
+    if st.stars is not None and type_.category == "C":
+        st.relations[type_owner(type_.oid)] = None
+
+
+def all_fields(st: Statement, row: Bound) -> list[tuple[str, Bound]]:
+    """A row value's fields with their names."""
+    _depend(st, row.type)
+    return [
+        (name, field_at(row, at, type_)) for at, (name, type_) in enumerate(fields_of(st.catalog, row.type))
+    ]
+
+
+def place_of_field(st: Statement, type_: SqlType, name: str, position: int) -> tuple[int, SqlType]:
+    """Where the field of that name is, and its type; 42703, or 42809 for what has none."""
+    if type_.kind != "record":
+        message = f"column notation .{name} applied to type {type_.base}, which is not a composite type"
+        raise sql_error("42809", message, position=position)
+    _depend(st, type_)
+    for at, (known, found) in enumerate(fields_of(st.catalog, type_)):
+        if known == name:
+            return at, found
+    if type_.category == "C":
+        raise sql_error("42703", f'column "{name}" not found in data type {type_}', position=position)
+    raise sql_error("42703", f'could not identify column "{name}" in record data type', position=position)
+
+
+def named_field(st: Statement, row: Bound, name: str, position: int = 0) -> Bound:
+    """`(row).name`."""
+    return field_at(row, *place_of_field(st, row.type, name, position))
+
+
+def with_field(made: type[Record], at: int, row: Record | None, value: Any) -> Record:
+    """A row value with one field replaced; the others of one that was NULL are NULL."""
+    cells = [None] * len(made.types) if row is None else list(row)
+    cells[at] = value
+    return made(cells)
+
+
+def unless_null(value: Bound, make: Callable[[Bound], Bound]) -> Bound:
+    """What `make` gives of a value that is evaluated once; NULL for NULL."""
+    operand = Operand(value.type)
+    made = make(operand)
+    null = (IsTest(BOOL, operand, "NULL", False), Const(made.type, None))
+    return Let(made.type, value, Case(made.type, (null,), made))
+
+
+def _all_null(row: Record | None) -> bool:
+    return row is None or all(field is None for field in row)
+
+
+def _none_null(row: Record | None) -> bool:
+    return row is not None and all(field is not None for field in row)
+
+
+def row_null_test(row: Bound, negated: bool) -> Bound:
+    """`row IS [NOT] NULL`: one with some NULL fields is neither."""
+    name, test = ("row is not null", _none_null) if negated else ("row is null", _all_null)
+    return Call(BOOL, name, (row,), test, None, False)
+
+
+def type_of_row(st: Statement, columns: Sequence[ScopeColumn]) -> SqlType:
+    """The type of the rows of a FROM item: that of a table, if they have just its columns."""
+    origins = [st.origins.get(c.col.id) if isinstance(c.col, Col) else None for c in columns]
+    table = st.catalog.by_id(origins[0][0]) if origins and origins[0] else None
+    if isinstance(table, TableDesc):
+        own = [(c.name, (table.id, c.position + 1)) for c in table.columns if not c.hidden]
+        if own == [(c.name, origin) for c, origin in zip(columns, origins, strict=True)]:
+            return row_type_of(table)
+    return row_type((c.col.type, c.name) for c in columns)
+
+
+def spread_rows(st: Statement, plan: Logical, names: list[str]) -> tuple[Logical, list[str]]:
+    """The rows of functions in FROM, with a column for each field of the row values among them."""
+    made: list[tuple[str, Bound]] = []
+    for name, column in zip(names, plan.columns, strict=True):
+        made += all_fields(st, column) or [(name, column)]
+    exprs = tuple(expr for _, expr in made)
+    if exprs == plan.columns:
+        return plan, names
+    columns = tuple(expr if isinstance(expr, Col) else st.new_col(expr.type, name) for name, expr in made)
+    return Project(columns, plan, exprs), [name for name, _ in made]

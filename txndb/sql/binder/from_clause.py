@@ -1,0 +1,401 @@
+"""Binding of FROM: tables, virtual tables, subqueries, functions, joins and common tables."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Protocol
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.inheritance import PROBES, as_family, is_family, levels_of, table_oid
+from txndb.sql.binder.joins import bind_join, joined, looks_back
+from txndb.sql.binder.policies import readable
+from txndb.sql.binder.recursion import bind_recursive, names_itself, reference
+from txndb.sql.binder.sampling import sampled
+from txndb.sql.binder.scope import Change, Common, Scope, ScopeColumn, Statement
+from txndb.sql.binder.table_functions import bind_functions
+from txndb.sql.binder.views import bind_view
+from txndb.sql.catalog.acl.lists import SELECT
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.inheritance import members_of
+from txndb.sql.catalog.rowtypes import use_type
+from txndb.sql.catalog.snapshot import Relation
+from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Call, Col, Const
+from txndb.sql.plan.logical import (
+    Filter,
+    Limit,
+    Logical,
+    Project,
+    Scan,
+    Shared,
+    ValuesRows,
+    VirtualScan,
+    WorkingRows,
+    is_volatile_plan,
+)
+from txndb.sql.types.core import BOOL, INT8, SqlType, type_by_oid
+
+
+class QueryBinder(Protocol):
+    """What FROM needs of the query binder."""
+
+    st: Statement
+
+    def bind_query(self, query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
+        """Bind a subquery."""
+
+    def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
+        """One side of a set operation."""
+
+    def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
+        """With untyped constants read as these types."""
+
+    def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
+        """With the columns coerced."""
+
+    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
+        """A binder of expressions."""
+
+
+def bind_from(binder: QueryBinder, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
+    """All FROM items, cross-joined into `scope`; without any: one row without columns."""
+    plan: Logical | None = None
+    for item in items:
+        names, lateral = scope.beside(), Scope(scope)
+        right = bind_item(binder, item, names, lateral if plan is not None and looks_back(item) else None)
+        scope.merge(names)
+        plan = right if plan is None else joined(binder.st, "INNER", plan, right, [], lateral)
+    return plan if plan is not None else ValuesRows((), ((),))
+
+
+def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
+    """Bind one FROM item, adding its names to `scope`; `lateral` is the scope its expressions may look into."""
+    plan = _item(binder, item, scope, lateral)
+    scope.plans = dict.fromkeys(scope.tables, plan) | scope.plans
+    return plan
+
+
+def _item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
+    match item:
+        case ast.TableRef():
+            plan = _table(binder, item, scope)
+            mentions = binder.st.mentions
+            if mentions and mentions[-1][1] is item.name:
+                for column in scope.columns[len(item.alias.columns) if item.alias else 0 :]:
+                    column.relation_id = mentions[-1][0]
+            return plan
+        case ast.SampledTable():
+            exprs = binder.exprs(scope.beside(), "functions in FROM")
+            return _table(binder, item.table, scope, partial(sampled, exprs, item))
+        case ast.SubqueryRef():
+            plan, names = binder.bind_query(item.query, lateral or scope.beside())
+            alias = item.alias.name if item.alias else ""
+            _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+            return plan
+        case ast.FunctionRef():
+            return _function(binder, item, scope, lateral)
+        case ast.Join():
+            return _join(binder, item, scope, lateral)
+    raise FeatureNotSupportedError("this FROM item is not supported", position=item.pos)
+
+
+def _name_columns(
+    st: Statement,
+    scope: Scope,
+    alias: str,
+    names: list[str],
+    cols: Sequence[Bound],
+    given: ast.Alias | None,
+    position: int,
+) -> None:
+    if given is not None and given.columns:
+        if len(given.columns) > len(names):
+            raise sql_error(
+                "42P10",
+                f'table "{alias}" has {len(names)} columns available but {len(given.columns)} columns specified',
+            )
+        if st.mentions is not None:
+            st.mentions.insert(  # the table's own name stays the last
+                0, (0, ast.Alias(alias, tuple(names[: len(given.columns)])))
+            )
+        names = [*given.columns, *names[len(given.columns) :]]
+    scope.add_table(alias, names, cols, position=position)
+    scope.schemas.setdefault(alias, "")
+
+
+def _table(
+    binder: QueryBinder, item: ast.TableRef, scope: Scope, some: Callable[[Logical], Logical] | None = None
+) -> Logical:
+    plan = _all_rows(binder, item, scope)
+    rows = plan if some is None else some(plan)
+    return readable(binder, plan, rows) if isinstance(plan, Scan) else rows
+
+
+def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
+    st = binder.st
+    if item.name.schema is None:
+        found = st.find_cte(item.name.name)
+        if found is not None:
+            return _common_table(binder, item, scope, found)
+    relation = st.find_relation(item.name)
+    alias = item.alias.name if item.alias else item.name.name
+    scope.schemas[alias] = "" if item.alias else item.name.schema or _schema_of(st, relation)
+    if isinstance(relation, VirtualTable):
+        cols = [st.new_col(type_by_oid(c.type_oid), c.name, not c.not_null) for c in relation.columns]
+        st.demands.on_system(relation)
+        st.system_scans.append((relation, frozenset(col.id for col in cols)))
+        before = len(scope.columns)
+        _name_columns(binder.st, scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
+        for named, column in zip(scope.columns[before:], relation.columns, strict=True):
+            named.starred = named.listed = not column.hidden
+        scope.marks.update((alias, col) for col in cols if not col.nullable)
+        return VirtualScan(tuple(cols), relation, alias)
+    demand = st.demands.on(relation)
+    demand.add(SELECT)
+    if isinstance(relation, ViewDesc | SequenceDesc):
+        if isinstance(relation, ViewDesc):
+            with st.demands.through(demand):
+                plan, names = bind_view(binder, relation), [column.name for column in relation.columns]
+        else:
+            plan, names = _sequence_row(binder, relation)
+        _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+        scope.read_from(demand)
+        return plan
+    scan = named_scan(st, relation, alias, only=item.name.only)
+    relation = scan.table
+    visible = [(c.name, col) for c, col in zip(relation.columns, scan.columns, strict=True) if not c.hidden]
+    _name_columns(
+        binder.st, scope, alias, [n for n, _ in visible], [c for _, c in visible], item.alias, item.pos
+    )
+    scope.read_from(demand)
+    st.demands.of_scans[scan.columns[0].id] = demand
+    for stored, col in zip(relation.columns, scan.columns, strict=True):
+        if stored.position == relation.primary.columns[0]:
+            scope.marks[alias] = col
+    scope.columns.append(table_oid(relation, scan.columns, alias))
+    if scan.members is not None:
+        scope.marks[alias] = scan.columns[-2]
+    return scan if relation.populated else _unpopulated(scan)
+
+
+def _unpopulated(scan: Scan) -> Logical:
+    """It fails when it is read and not before: views over it can be made."""
+
+    def refuse() -> bool:
+        message = f'materialized view "{scan.table.name}" has not been populated'
+        raise sql_error("55000", message, hint="Use the REFRESH MATERIALIZED VIEW command.")
+
+    gate = Filter(scan.columns, scan, (Call(BOOL, "is populated", (), refuse, volatility="s"),))
+    return Limit(scan.columns, gate, None, None)  # no condition on rows is merged into it
+
+
+def _schema_of(st: Statement, relation: Relation | VirtualTable) -> str:
+    if isinstance(relation, VirtualTable):
+        return relation.schema
+    schema = st.catalog.noting(None).by_id(relation.schema_id)  # it was noted by its name
+    return schema.name if schema is not None else ""
+
+
+def _sequence_row(binder: QueryBinder, sequence: SequenceDesc) -> tuple[Logical, list[str]]:
+    """The one row that a sequence shows."""
+    st = binder.st
+    oid = Const(type_by_oid(26), sequence.id)
+    exprs = (
+        fns.make_function(st, "pg_sequence_next", [oid], ()),
+        Const(INT8, 0),
+        fns.make_function(st, "pg_sequence_called", [oid], ()),
+    )
+    names = ["last_value", "log_cnt", "is_called"]
+    columns = tuple(st.new_col(expr.type, name) for expr, name in zip(exprs, names, strict=True))
+    return Project(columns, ValuesRows((), ((),)), exprs), names
+
+
+def named_scan(st: Statement, table: TableDesc, alias: str, *, only: bool) -> Scan:
+    """The rows that a table's name means."""
+    if not is_family(table, only=only):
+        return make_scan(st, table, alias)
+    scan = make_scan(st, as_family(table), alias)
+    shared, members = {col.name: col for col in scan.columns[:-2]}, []
+    for member in () if only else members_of(st.catalog, table):
+        own = zip(member.columns, make_scan(st, member, "").columns, strict=True)
+        cols = [col if column.hidden else shared.get(col.name, col) for column, col in own]
+        members.append(Scan(tuple(cols), member, member.name, expressions=_held(st, member, cols)))
+    levels = levels_of(over_columns(st, scan.table, scan.columns), table)
+    probes = tuple(st.new_outer() for _ in range(PROBES))
+    return Scan(scan.columns, scan.table, alias, members=tuple(members), levels=levels, probes=probes)
+
+
+def make_scan(st: Statement, table: TableDesc, alias: str) -> Scan:
+    """A scan of a stored table with fresh columns."""
+    cols = [
+        st.new_col(type_by_oid(c.type_oid).with_typmod(c.typmod), c.name, not c.not_null)
+        for c in table.columns
+    ]
+    for column, col in zip(table.columns, cols, strict=True):
+        if not column.hidden:
+            st.origins[col.id] = (table.id, column.position + 1)
+            st.domains[col.id] = column.domain_id
+            use_type(st.catalog, column.type_oid)
+    held: tuple[tuple[Col, Bound], ...] = ()
+    if any(column.hidden and column.generated is not None for column in table.columns):
+        held = _held(st, table, cols)
+    return Scan(tuple(cols), table, alias, expressions=held)
+
+
+def over_columns(st: Statement, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
+    """What binds kept expressions over a scan of the table."""
+    scope = Scope()
+    visible = [(c.name, col) for c, col in zip(table.columns, cols, strict=True) if not c.hidden]
+    scope.add_table(table.name, [name for name, _ in visible], [col for _, col in visible])
+    return ExprBinder(st, scope, _no_rows, clause="index expressions")
+
+
+def _held(st: Statement, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Bound], ...]:
+    """What the hidden columns of its indexes hold, over the table's columns."""
+    binder = over_columns(st, table, cols)
+    return tuple(
+        (col, binder.bind(parse_expression(column.generated)))
+        for column, col in zip(table.columns, cols, strict=True)
+        if column.hidden and column.generated is not None
+    )
+
+
+def _no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
+    raise FeatureNotSupportedError("cannot use subquery in index expression", position=query.pos)
+
+
+def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common: Common) -> Logical:
+    """A reference binds the common table's query anew, unless it is volatile."""
+    cte = common.table
+    recursion = next((r for r in binder.st.recursions if r.table is cte), None)
+    if recursion is not None:
+        plan, names = reference(binder.st, recursion, scope, item.pos)
+    else:
+        plan, names = _common_rows(binder, common, item.pos)
+    if len(cte.columns) > len(names):
+        raise sql_error(
+            "42P10",
+            f'WITH query "{cte.name}" has {len(names)} columns available but {len(cte.columns)} columns specified',
+            position=cte.pos,
+        )
+    names = [*cte.columns, *names[len(cte.columns) :]]
+    alias = item.alias.name if item.alias else item.name.name
+    _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+    if recursion is not None:  # the columns of SEARCH and CYCLE are not the second query's to give
+        for column in scope.columns[len(scope.columns) - recursion.added :]:
+            column.starred, column.listed = False, False
+    return plan
+
+
+def _common_rows(binder: QueryBinder, common: Common, position: int) -> tuple[Logical, list[str]]:
+    """The common table's query, which sees only what was defined before it."""
+    st, cte = binder.st, common.table
+    if not isinstance(cte.query, ast.Query):
+        return _changed_rows(binder, common, position)
+    number = next((i for i, (known, *_) in enumerate(st.shared) if known is cte), None)
+    if number is None:
+        saved, st.ctes = st.ctes, st.ctes[: common.level]
+        known, first_id = len(common.scope.outer), st.next_column_id
+        try:
+            plan, names = bind_common(binder, cte, common.scope)
+        finally:
+            st.ctes = saved
+        if not is_volatile_plan(plan):
+            st.inlined_ctes.append(range(first_id, st.next_column_id))
+            return plan, names
+        if len(common.scope.outer) > known:
+            raise FeatureNotSupportedError(
+                "a common table that is volatile and uses an outer query's columns", position=cte.pos
+            )
+        number = len(st.shared)  # only now: those that it names itself have theirs
+        st.shared.append((cte, plan, names))
+    _, plan, names = st.shared[number]
+    columns = tuple(st.new_col(c.type, c.name, c.nullable) for c in plan.columns)
+    st.origins |= {
+        c.id: st.origins[o.id] for c, o in zip(columns, plan.columns, strict=True) if o.id in st.origins
+    }
+    st.domains |= {c.id: st.domains.get(o.id, 0) for c, o in zip(columns, plan.columns, strict=True)}
+    return Shared(columns, plan, number), names
+
+
+def bind_common(binder: QueryBinder, cte: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
+    """The query of a common table, with the others that it may see in place."""
+    st = binder.st
+    if any(cte is other for other in st.being_bound):
+        raise FeatureNotSupportedError(
+            "mutual recursion between WITH items is not implemented", position=cte.pos
+        )
+    st.being_bound.append(cte)
+    try:
+        if cte.recursive and names_itself(cte):
+            return bind_recursive(binder, cte, scope.beside())
+        if cte.search or cte.cycle:
+            raise sql_error("42601", "WITH query is not recursive", position=cte.pos)
+        assert isinstance(cte.query, ast.Query)  # see `Statement.define`
+        return binder.bind_query(cte.query, scope.beside())
+    finally:
+        st.being_bound.pop()
+
+
+def plan_change(st: Statement, common: Common) -> Change:
+    """The plan of a common table that changes data, made at the first use of its name."""
+    if common.table.recursive and names_itself(common.table):
+        message = f'recursive query "{common.table.name}" must not contain data-modifying statements'
+        raise sql_error("42P19", message, position=common.table.pos)
+    for change in st.changes:
+        if change.table is common.table:
+            return change
+    saved, st.ctes = st.ctes, st.ctes[: common.level]
+    try:
+        plan = st.plan_change(common.table.query)
+    finally:
+        st.ctes = saved
+    st.recursions_done += 1
+    change = Change(common.table, len(st.recursions) + st.recursions_done - 1, plan)
+    st.changes.append(change)
+    return change
+
+
+def _changed_rows(binder: QueryBinder, common: Common, position: int) -> tuple[Logical, list[str]]:
+    """What a data change returns."""
+    st, cte = binder.st, common.table
+    change = plan_change(st, common)
+    if change.plan.output is None:
+        message = f'WITH query "{cte.name}" does not have a RETURNING clause'
+        raise sql_error("0A000", message, position=position)
+    columns = tuple(st.new_col(column.type, column.name) for column in change.plan.output)
+    return WorkingRows(columns, change.number), [column.name for column in change.plan.output]
+
+
+def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral: Scope | None) -> Logical:
+    plan, names, alias = bind_functions(binder.exprs(lateral or scope.beside(), "functions in FROM"), item)
+    _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+    if len(names) - item.ordinality == 1 and not any(c.name == alias for c in scope.columns):
+        # the row of a function that returns single values is the value
+        scope.columns.append(ScopeColumn(alias, "", plan.columns[0], starred=False))
+    return plan
+
+
+def _join(binder: QueryBinder, item: ast.Join, scope: Scope, before: Scope | None) -> Logical:
+    plan, names = bind_join(binder, partial(bind_item, binder), item, scope, before)
+    if item.alias is None:
+        scope.merge(names)
+    else:
+        shown = [column for column in names.columns if column.starred]
+        _name_columns(
+            binder.st,
+            scope,
+            item.alias.name,
+            [c.name for c in shown],
+            [c.col for c in shown],
+            item.alias,
+            item.pos,
+        )
+        for named, column in zip(reversed(scope.columns), reversed(shown), strict=False):
+            named.source = column.source
+    return plan

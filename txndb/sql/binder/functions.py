@@ -1,0 +1,400 @@
+"""Operators, functions and aggregates as bound expressions: the planner's door to `txndb.sql.types`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from decimal import Decimal
+from typing import Any, Final
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.sql import functions as builtin
+from txndb.sql import types
+from txndb.sql.binder.argument_names import by_position
+from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.acl.checker import role_name
+from txndb.sql.catalog.virtual import CatalogFunction
+from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
+from txndb.sql.functions.srf import SETS, resolve_set
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Aggregate, Bound, Call, Const, InList, Untyped, columns_of
+from txndb.sql.types import bits
+from txndb.sql.types.core import (
+    BOOL,
+    INT4,
+    INT8,
+    MULTIRANGES,
+    NAME,
+    NUMERIC,
+    RECORD,
+    TEXT,
+    TIMESTAMP,
+    TIMESTAMPTZ,
+    UNKNOWN,
+    SqlType,
+    array_of,
+    element_of,
+    type_by_oid,
+)
+from txndb.sql.types.nested import multiranges
+from txndb.sql.types.ordering import compares, group_key
+
+BIT: Final = type_by_oid(bits.BIT)
+INT4_MAX: Final = 2**31 - 1
+_INTEGERS: Final = {20, 21, 23}
+
+
+def source_namespace() -> Mapping[str, Any]:
+    """The names that `source` templates refer to."""
+    return types.RUNTIME
+
+
+def literal(node: ast.Literal) -> Bound:
+    """A constant; integers are of the first of int4 and int8 they fit in, as in PostgreSQL."""
+    value = node.value
+    match node.kind:
+        case "integer":
+            assert isinstance(value, int)
+            return Const(INT4 if -INT4_MAX - 1 <= value <= INT4_MAX else INT8, value)
+        case "numeric":
+            return Const(NUMERIC, value)
+        case "boolean":
+            return Const(BOOL, value)
+        case "string":
+            return Untyped(UNKNOWN, value, node.pos)
+        case "null":
+            return Const(UNKNOWN, None)
+    return Const(BIT, bits.parse(str(node.value)))
+
+
+def negative_literal(node: ast.Literal) -> Bound | None:
+    """`-literal` as a constant, so that the smallest integers can be written."""
+    if node.kind == "integer":
+        assert isinstance(node.value, int)
+        value = -node.value
+        return Const(INT4 if -INT4_MAX - 1 <= value <= INT4_MAX else INT8, value)
+    if node.kind == "numeric":
+        assert isinstance(node.value, Decimal)
+        if node.value == 2**63:
+            return Const(INT8, -(2**63))
+        return Const(NUMERIC, -node.value)
+    return None
+
+
+def make_operator(st: Statement, name: str, left: Bound | None, right: Bound) -> Bound:
+    """The operator's call with its arguments coerced."""
+    found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
+    args = (right,) if left is None else (left, right)
+    coerced = tuple(
+        coerce(st, a, t, "i") if a.type.oid != t.oid else a
+        for a, t in zip(args, found.arg_types, strict=True)
+    )
+    return Call(
+        found.result,
+        found.name,
+        coerced,
+        found.fn,
+        found.source,
+        found.strict,
+        found.volatility,
+        found.needs,
+        operator=True,
+        never_null=found.never_null,
+    )
+
+
+def without_time_zone(st: Statement, call: Bound) -> Bound:
+    """A comparison of a date or timestamp with a timestamptz as one of two timestamptz, which needs no session."""
+    if not (
+        isinstance(call, Call) and call.needs and call.type == BOOL and call.args[0].type.category == "D"
+    ):
+        return call
+    left, right = (coerce(st, arg, TIMESTAMPTZ, "i") for arg in call.args)
+    return make_operator(st, call.name, left, right)
+
+
+def plain_callable(call: Call) -> Callable[[Any, Any], Any]:
+    """The operator as a function of two values of its arguments' types: for operands that are cast already."""
+    if call.needs is not None:
+        raise FeatureNotSupportedError(f"operator {call.name} is not supported here")
+    return call.fn
+
+
+def binary_callable(st: Statement, call: Call) -> Callable[[Any, Any], Any]:
+    """The operator as a function of two values of the operands' types (casts of the operands included)."""
+    fn = plain_callable(call)
+    casts = []
+    for arg in call.args:
+        casts.append(arg.fn if isinstance(arg, Call) and arg.cast and arg.needs is None else None)
+    left, right = casts
+    if left is None and right is None:
+        return fn
+
+    def compare(a: Any, b: Any) -> Any:
+        return fn(left(a) if left is not None else a, right(b) if right is not None else b)
+
+    return compare
+
+
+def plain_equality(type_: SqlType) -> bool:
+    """Whether values of the type are equal exactly when they are equal (and hashable) in Python."""
+    return type_.kind in ("decimal", "float") or (
+        group_key(type_) is None and type_.kind in ("bool", "int", "str", "bytes", "uuid")
+    )
+
+
+def in_list(st: Statement, arg: Bound, items: list[Bound]) -> tuple[tuple[Bound, ...], list[Bound]]:
+    """Tests for some of the items of `arg IN (items)`, and the others, each to be compared by "=".
+
+    As in PostgreSQL several items without columns meet in one type, which `arg`, as it is, is compared with: by one
+    hashed test where that is its own.
+    """
+    constants = [item for item in items if not columns_of(item)]
+    if len(constants) < 2:
+        return (), items
+    if arg.type.oid == UNKNOWN.oid and all(item.type.oid == UNKNOWN.oid for item in constants):
+        target = TEXT
+    else:
+        try:
+            target = common_type([arg.type, *(item.type for item in constants)], "IN").base
+        except TxndbError:
+            return (), items  # "=" says which types do not compare
+    others = [item for item in items if columns_of(item)]
+    constants = [coerce(st, item, target, "i") for item in constants]
+    sides = make_operator(st, "=", arg, Const(target, None)).children()
+    if plain_equality(target) and all(_is_alike(side.type, target) for side in sides):
+        return (InList(BOOL, coerce(st, arg, target, "i"), tuple(constants)),), others
+    return tuple(make_operator(st, "=", arg, item) for item in constants), others
+
+
+def _is_alike(one: SqlType, other: SqlType) -> bool:
+    """Whether values of the types are compared as they are: integers of any width are."""
+    return one.oid == other.oid or {one.oid, other.oid} <= _INTEGERS
+
+
+# --- functions
+
+
+def make_function(
+    st: Statement, name: str, args: list[Bound], schema: tuple[str, ...], *, variadic: bool = False
+) -> Bound:
+    """The function's call with its arguments coerced."""
+    if schema and schema[-1] not in ("pg_catalog", "public", "information_schema"):
+        raise sql_error("3F000", f'schema "{schema[-1]}" does not exist')
+    found = st.virtual.find_function(name, len(args))
+    if found is not None:
+        if found.columns:
+            raise FeatureNotSupportedError(f"{name}() returns a set, which is supported in FROM only")
+        return _catalog_call(st, name, args, found)
+    resolve = builtin.resolve_variadic if variadic else builtin.resolve_function
+    resolved = resolve(name, [a.type for a in args])
+    coerced = tuple(
+        coerce(st, a, t, "i") if a.type.oid != t.oid else a
+        for a, t in zip(args, resolved.arg_types, strict=True)
+    )
+    return Call(
+        resolved.result,
+        name,
+        coerced,
+        resolved.fn,
+        resolved.source,
+        resolved.strict,
+        resolved.volatility[0],
+        resolved.needs,
+    )
+
+
+def _catalog_call(st: Statement, name: str, args: list[Bound], found: Any) -> Bound:
+    fn = found.fn
+
+    def with_session(context: Any, *values: Any) -> Any:
+        return fn(context.session, *values)
+
+    coerced = []
+    for arg, oid in zip(args, found.arg_oids, strict=True):
+        target = type_by_oid(oid)
+        if target.category == "P":
+            coerced.append(coerce(st, arg, TEXT, "i") if arg.type.oid == UNKNOWN.oid else arg)
+        else:
+            coerced.append(coerce(st, arg, target, "a"))
+    result = type_by_oid(found.result_oid)
+    volatility = "v" if found.volatile or name == "set_config" else "s"
+    st.has_effects |= volatility == "v"
+    called = fn if found.with_env else with_session
+    return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
+
+
+def identity_value(st: Statement, sequence_id: int) -> Bound:
+    """The next one of an identity column, for which nobody needs a right on its sequence."""
+    return _catalog_call(st, "nextval", [Const(type_by_oid(2205), sequence_id)], _IDENTITY)
+
+
+_IDENTITY = CatalogFunction(
+    "nextval", (2205,), 20, lambda c, oid: c.sequences.nextval(c.catalog.by_id(oid)), volatile=True
+)
+
+
+def value_function(st: Statement, node: ast.SqlValueFunction) -> Bound:
+    """`current_timestamp` and its kin."""
+    name = node.name
+    if name in ("current_user", "user", "session_user", "current_role", "system_user"):
+        role_id = st.info.session_role_id if name in ("session_user", "system_user") else st.info.role_id
+        return Const(NAME, role_name(st.catalog, role_id))
+    if name == "current_catalog":
+        return Const(NAME, st.info.database)
+    if name == "current_schema":
+        return make_function(st, "current_schema", [], ())
+    call = make_function(st, {"current_timestamp": "now"}.get(name, name), [], ())
+    if node.precision is not None:
+        return coerce(st, call, call.type.with_typmod(min(node.precision, 6)), "e")
+    return call
+
+
+def must_compare(type_: SqlType, position: int, what: str = "equality") -> None:
+    """42883 for a type whose values cannot be grouped or ordered."""
+    if not compares(type_):
+        hint = "Use an explicit ordering operator or modify the query." if what == "ordering" else ""
+        message = f"could not identify an {what} operator for type {type_display(type_)}"
+        raise sql_error("42883", message, hint=hint, position=position)
+
+
+# --- aggregates
+
+
+def is_aggregate(name: str) -> bool:
+    """Whether an aggregate of that name exists."""
+    return name == GATHER or builtin.is_aggregate(name)
+
+
+GATHER: Final = "\0gather"
+"""The aggregate whose value is all its arguments, for `folding`. No statement can spell it."""
+
+
+def _gather(rows: list[tuple[Any, ...]], *values: Any) -> list[tuple[Any, ...]]:
+    rows.append(values)
+    return rows
+
+
+def make_aggregate(
+    st: Statement,
+    node: ast.FunctionCall,
+    args: list[Bound],
+    condition: Bound | None,
+    order: tuple[tuple[Bound, bool, bool], ...],
+) -> Bound:
+    """An aggregate call."""
+    name = node.name[-1]
+    if not args and not node.star:
+        raise sql_error(
+            "42809", f"{name}(*) must be used to call a parameterless aggregate function", position=node.pos
+        )
+    if name == GATHER:
+        spec = builtin.Aggregate(name, RECORD, (), list, _gather, tuple, strict=False)
+        return Aggregate(RECORD, name, tuple(args), spec, node.distinct, condition, order)
+    found = builtin.resolve_aggregate(name, [a.type for a in args])
+    coerced = tuple(
+        coerce(st, a, t, "i") if a.type.oid != t.oid else a
+        for a, t in zip(args, found.arg_types, strict=True)
+    )
+    if found.prepare:
+        coerced = (make_function(st, found.prepare, list(coerced), ()),)
+    return Aggregate(found.result, name, coerced, found, node.distinct, condition, order)
+
+
+# --- functions in FROM
+
+SET_RETURNING: Final = frozenset(("generate_series", "unnest", "generate_subscripts", *SETS, *ROW_FUNCTIONS))
+CATALOG_ROWS: Final = "catalog rows"
+"""The executor's name for a set-returning catalogue function: its one argument is the list of rows."""
+
+
+def is_set_returning(st: Statement, name: str, count: int) -> bool:
+    """Whether a call returns a set."""
+    found = st.virtual.find_function(name, count)
+    return name in SET_RETURNING if found is None else bool(found.columns)
+
+
+def catalog_rows(
+    st: Statement, name: str, args: list[Bound]
+) -> tuple[tuple[Bound, ...], list[tuple[SqlType, str]]] | None:
+    """The argument and result columns of a set-returning catalogue function; None when it is another function."""
+    found = st.virtual.find_function(name, len(args))
+    if found is None or not found.columns:
+        return None
+    return (_catalog_call(st, name, args, found),), [(type_by_oid(c.type_oid), c.name) for c in found.columns]
+
+
+def lockstep_calls(call: ast.FunctionCall, beside: tuple[ast.FunctionCall, ...]) -> list[ast.FunctionCall]:
+    """The functions of a FROM item; `unnest(a, b)` is two."""
+    if call.name[-1] == "unnest" and len(call.args) > 1:
+        return [msgspec.structs.replace(call, args=(arg,)) for arg in call.args]
+    return [by_position(one) for one in (call, *beside)]
+
+
+Results = list[tuple[SqlType, str]]
+
+
+def defined_rows(
+    st: Statement, call: ast.FunctionCall, given: list[Bound], definitions: tuple[ast.ColumnType, ...]
+) -> tuple[str, tuple[Bound, ...], Results]:
+    """A function that returns rows of the columns that the query defines, as `bind_set` gives others."""
+    name = call.name[-1]
+    if name not in ROW_FUNCTIONS or len(given) != 1:
+        message = 'a column definition list is only allowed for functions returning "record"'
+        raise sql_error("42601", message, position=definitions[0].pos)
+    columns = [(d.name, resolve_type_name(st, d.type)) for d in definitions]
+    arg = coerce(st, given[0], type_by_oid(ROW_FUNCTIONS[name][0]), "i")
+    rows = Call(RECORD, name, (arg,), row_reader(name, columns), None, True, "s", "session")
+    return CATALOG_ROWS, (rows,), [(type_, column) for column, type_ in columns]
+
+
+def bind_set(
+    st: Statement, call: ast.FunctionCall, given: list[Bound], position: int
+) -> tuple[str, tuple[Bound, ...], Results]:
+    """A set-returning function: the executor's name for it, its arguments and result columns."""
+    name = call.name[-1]
+    rows = catalog_rows(st, name, given)
+    if rows is not None:
+        return CATALOG_ROWS, *rows
+    return name, *set_returning(st, name, given, position)
+
+
+def set_returning(
+    st: Statement, name: str, args: list[Bound], position: int
+) -> tuple[tuple[Bound, ...], list[tuple[SqlType, str]]]:
+    """A set-returning function's coerced arguments and result columns."""
+    if name in ROW_FUNCTIONS:
+        message = 'a column definition list is required for functions returning "record"'
+        raise sql_error("42601", message, position=position)
+    if name == "unnest" and len(args) == 1 and args[0].type.oid in MULTIRANGES:
+        one = type_by_oid(MULTIRANGES[args[0].type.oid])
+        args = [Call(array_of(one), "ranges of", (args[0],), multiranges.members)]
+    if name in SETS:
+        found = resolve_set(name, [a.type for a in args])
+        given = [coerce(st, a, t, "i") for a, t in zip(args, found.arg_types, strict=True)]
+        return tuple(given), list(found.columns)
+    if name == "unnest" and len(args) == 1:
+        element = element_of(args[0].type)
+        if element is None:
+            raise sql_error(
+                "42883", f"function unnest({type_display(args[0].type)}) does not exist", position=position
+            )
+        return tuple(args), [(element, "unnest")]
+    if name == "generate_subscripts" and len(args) in (2, 3):
+        target = [args[0], *(coerce(st, a, t, "i") for a, t in zip(args[1:], (INT4, BOOL), strict=False))]
+        return tuple(target), [(INT4, name)]
+    if name == "generate_series" and len(args) in (2, 3):
+        if args[0].type.category == "D" or (len(args) == 3 and args[2].type.oid == 1186):
+            stamp = TIMESTAMPTZ if any(a.type.oid == 1184 for a in args[:2]) else TIMESTAMP
+            bounds = [coerce(st, a, stamp, "i") for a in args[:2]]
+            step = coerce(st, args[2], type_by_oid(1186), "i") if len(args) == 3 else None
+            return tuple([*bounds, *([step] if step is not None else [])]), [(stamp, name)]
+        target_type = common_type([a.type for a in args], name)
+        if target_type.oid not in (20, 23, 1700):
+            target_type = INT4 if target_type.oid in (21, 25) else target_type
+        if target_type.oid in (20, 23, 1700):
+            return tuple(coerce(st, a, target_type, "i") for a in args), [(target_type, name)]
+    names = ", ".join(type_display(a.type) for a in args)
+    raise sql_error("42883", f"function {name}({names}) does not exist", position=position)

@@ -1,0 +1,95 @@
+"""A table with all below it, as one relation.
+
+Statements are bound against a stand-in (`as_family`): the table's columns, and two that say where a row is. The scan
+stays one through all rules, and becomes one for each member when operators are chosen (`appending`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.scope import ScopeColumn
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
+from txndb.sql.catalog.inheritance import ancestors_of, family_of, shown_columns
+from txndb.sql.catalog.partition_bounds import Division, division_of
+from txndb.sql.plan.expr import And, Bound, Call, Case, Col, Const, IsTest
+from txndb.sql.plan.logical import Level
+from txndb.sql.types.core import BOOL, RECORD, type_by_oid
+
+TABLEOID: Final = "tableoid"
+PROBES: Final = 4
+"""So many columns of a join's other side can bound the indexes of a family."""
+_OID: Final = type_by_oid(26)
+
+
+def is_family(table: TableDesc, *, only: bool) -> bool:
+    """Whether its name means other rows than those it stores."""
+    return bool(table.strategy or (table.child_ids and not only))
+
+
+def as_family(table: TableDesc) -> TableDesc:
+    """The stand-in. Its last columns are the id of a row's table, and the row as that stores it."""
+    at = table.next_position
+    place = (
+        ColumnDesc(at, TABLEOID, _OID.oid, hidden=True, generated="0"),
+        ColumnDesc(at + 1, "", RECORD.oid, hidden=True, generated="NULL"),
+    )
+    columns = [replace(column, not_null=False) for column in shown_columns(table).values()]
+    return replace(
+        table,
+        columns=(*columns, *place),
+        next_position=at + 2,
+        primary=table.primary if table.has_primary_key else replace(table.primary, columns=(at, at + 1)),
+        indexes=(),
+    )
+
+
+def is_stand_in(table: TableDesc) -> bool:
+    return table.columns[-1].type_oid == RECORD.oid
+
+
+def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
+    """The system column; NULL on the empty side of an outer join."""
+    value: Bound
+    if is_stand_in(table):
+        value = cols[-2]
+    else:
+        first = table.primary.columns[0]
+        key = next(col for c, col in zip(table.columns, cols, strict=True) if c.position == first)
+        value = Case(_OID, ((IsTest(BOOL, key, "NULL", True), Const(_OID, table.id)),), Const(_OID, None))
+    return ScopeColumn(TABLEOID, alias, value, starred=False, listed=False)
+
+
+def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Bound, ...]:
+    """Over the columns of any of its family."""
+    return tuple(exprs.bind_known(parse_expression(part.expression)) for part in table.partition_key)
+
+
+def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, Level]:
+    """Of the partitioned tables from this one down, by id."""
+    catalog = exprs.st.catalog
+    return {
+        one.id: Level(one, division_of(catalog, one), partition_key(exprs, one))
+        for one in family_of(catalog, table)
+        if one.strategy
+    }
+
+
+def partition_condition(exprs: ExprBinder, table: TableDesc) -> Bound:
+    """Whether a row is this table's at every level above it. Never NULL."""
+    catalog, tests = exprs.st.catalog, []
+    for parent in ancestors_of(catalog, table):
+        takes = partial(_takes, division_of(catalog, parent), table.id)
+        tests.append(Call(BOOL, f"is in {table.id}", partition_key(exprs, parent), takes, strict=False))
+        table = parent
+    return And(BOOL, tuple(tests)) if len(tests) > 1 else tests[0] if tests else Const(BOOL, True)
+
+
+def _takes(division: Division, table_id: int, *key: Any) -> bool:
+    return division.find(key) == table_id

@@ -1,0 +1,57 @@
+"""Subqueries that run in the midst of an expression, when their value is asked for.
+
+They are for the places that have no operator to put an `Apply` below: RETURNING, ON CONFLICT, the actions of MERGE,
+the conditions of views that are written through; and for branches that call users' functions, and must not run unless
+they are taken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from txndb.sql.binder.scope import Statement
+from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, transform
+from txndb.sql.plan.logical import Logical
+from txndb.sql.types.core import RECORD
+
+
+class InlineQuery:
+    """Called by the compiled expression with the statement's parameters and the outer columns that it reads."""
+
+    def __init__(self, plan: Logical, kind: str, outer: Sequence[int], st: Statement) -> None:
+        self.plan = plan
+        self.kind = kind
+        self.outer = outer
+        """The parameters that those columns are read as."""
+        self.param_types = st.param_types
+        self.operator: Any = None
+        """Built by the executor at the first run."""
+
+    def __call__(self, ctx: Any, params: Sequence[Any], *values: Any) -> Any:
+        return ctx.routines.subquery(self, params, values)
+
+
+_PARAMETERS: Final = Call(RECORD, "parameters", (), tuple, "p", False, "v", "session")
+"""All of the statement's, by their name in generated functions. Volatile, so that no rule moves or copies it."""
+
+
+def inlined(st: Statement, applies: list[Any], expr: Bound, first: int = 0) -> Bound:
+    """The expression with the subqueries of `applies`, from `first` on, inside it; they are taken out of the list."""
+    made: dict[int, Bound] = {}
+
+    def put_in(node: Bound) -> Bound | None:
+        return made.get(node.id) if isinstance(node, Col) else None
+
+    for col, plan, kind, outer in applies[first:]:
+        query = InlineQuery(plan, kind, [index for _, index in outer], st)
+        args = (_PARAMETERS, *(transform(column, put_in) for column, _ in outer))
+        made[col.id] = Call(col.type, f"subquery {col.id}", args, query, None, False, "v", "session")
+        st.calls = True
+    del applies[first:]
+    return transform(expr, put_in) if made else expr
+
+
+def all_inlined(st: Statement, applies: list[Any], exprs: Sequence[Bound]) -> tuple[Bound, ...]:
+    """`inlined` for several that share their subqueries."""
+    return inlined(st, applies, MakeArray(RECORD, tuple(exprs))).children() if applies else tuple(exprs)

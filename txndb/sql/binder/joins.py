@@ -1,0 +1,157 @@
+"""Binding of JOIN: USING, conditions with subqueries, and a right side that reads the left one (LATERAL)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.coerce import unify
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.inline_subqueries import inlined
+from txndb.sql.binder.scope import Scope, ScopeColumn, Statement
+from txndb.sql.binder.subqueries import where_reached
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Coalesce, Col, Const, Param, transform
+from txndb.sql.plan.logical import Apply, Filter, Join, JoinKind, Logical, Project, Scan, is_volatile_plan
+from txndb.sql.types.core import BOOL
+
+PRESENT: Final = "(present)"
+
+BindItem = Callable[[ast.FromItem, Scope, Scope | None], Logical]
+
+
+class QueryBinder(Protocol):
+    """What this needs of the query binder."""
+
+    st: Statement
+
+    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
+        """A binder of expressions."""
+
+
+def looks_back(item: ast.FromItem) -> bool:
+    """Whether it, or an item that it joins, may refer to the items before it."""
+    return getattr(item, "lateral", False) or isinstance(item, ast.FunctionRef | ast.Join)
+
+
+def bind_join(
+    binder: QueryBinder, bind_item: BindItem, item: ast.Join, scope: Scope, before: Scope | None
+) -> tuple[Logical, Scope]:
+    """The plan, and the names it has. `before`: what its lateral items may look into beside the join itself."""
+    kind = "INNER" if item.kind == "CROSS" else item.kind
+    left_names, right_names, names = scope.beside(), scope.beside(), scope.beside()
+    left = bind_item(item.left, left_names, before if looks_back(item.left) else None)
+    visible = (before or scope).beside()
+    visible.merge(left_names)
+    lateral = Scope(visible)
+    visible.forbidden = kind in ("RIGHT", "FULL")
+    right = bind_item(item.right, right_names, lateral if looks_back(item.right) else None)
+    left = marked(binder.st, left, left_names) if kind in ("RIGHT", "FULL") else left
+    right = marked(binder.st, right, right_names) if kind in ("LEFT", "FULL") else right
+    names.merge(left_names)
+    names.merge(right_names)
+    conditions = _merge_columns(binder.st, item, left_names, right_names, names)
+    exprs = binder.exprs(names, "JOIN conditions")
+    if item.on is not None:
+        conditions.append(exprs.bind_condition(item.on, "JOIN/ON"))
+    if kind != "INNER" and exprs.applies:
+        left, right, conditions[-1] = _with_subqueries(exprs, left, right, conditions[-1])
+    if kind == "INNER" and (exprs.applies or lateral.outer):
+        plan = exprs.take_applies(joined(binder.st, kind, left, right, [], lateral))
+        return (Filter(plan.columns, plan, tuple(conditions)) if conditions else plan), names
+    return joined(binder.st, kind, left, right, conditions, lateral), names
+
+
+def marked(st: Statement, side: Logical, names: Scope) -> Logical:
+    """A side that may be missing, with a column that tells its absence from a row of NULLs."""
+    unmarked = [table for table in names.tables if table not in names.marks]
+    if not unmarked:
+        return side
+    if isinstance(side, Scan):  # it stays one, so that an index can serve the join
+        by_position = dict(zip((column.position for column in side.table.columns), side.columns, strict=True))
+        names.marks |= dict.fromkeys(unmarked, by_position[side.table.primary.columns[0]])
+        return side
+    mark = st.new_col(BOOL, PRESENT)
+    names.marks |= dict.fromkeys(unmarked, mark)
+    return Project((*side.columns, mark), side, (*side.columns, Const(BOOL, True)))
+
+
+def joined(
+    st: Statement, kind: JoinKind, left: Logical, right: Logical, conditions: list[Bound], lateral: Scope
+) -> Logical:
+    """A join, or the right side for each left row if it has read something through `lateral`."""
+    columns = (*left.columns, *right.columns)
+    if not lateral.outer:
+        return Join(columns, kind, left, right, tuple(conditions))
+
+    def of_left(node: Bound) -> Param | None:
+        return lateral.handed_down(st, node) if isinstance(node, Col) and node in left.columns else None
+
+    if conditions:
+        right = Filter(right.columns, right, tuple(transform(condition, of_left) for condition in conditions))
+    return Apply(
+        columns, left, right, "lateral-left" if kind == "LEFT" else "lateral", tuple(lateral.outer.values())
+    )
+
+
+def _with_subqueries(
+    exprs: ExprBinder, left: Logical, right: Logical, condition: Bound
+) -> tuple[Logical, Logical, Bound]:
+    """An outer join's condition cannot be tested above it. A subquery that reads one side runs for the rows of that
+    side; one that reads both runs inside the condition."""
+    condition = where_reached(exprs, condition, 0)
+    sides, of_both = [left, right], []
+    for subquery in list(exprs.applies):
+        _, plan, _, outer = subquery
+        at = next((at for at in (0, 1) if all(column in sides[at].columns for column, _ in outer)), None)
+        if at is None or is_volatile_plan(plan):
+            of_both.append(subquery)
+        else:
+            exprs.applies = [subquery]
+            sides[at] = exprs.take_applies(sides[at])
+    exprs.applies = []
+    return sides[0], sides[1], inlined(exprs.st, of_both, condition)
+
+
+def _merge_columns(st: Statement, item: ast.Join, left: Scope, right: Scope, names: Scope) -> list[Bound]:
+    """The equalities of USING or NATURAL; the merged columns become the first of `names`."""
+    using = item.using
+    if item.natural:
+        rights = {c.name for c in right.columns if c.starred}
+        using = tuple(dict.fromkeys(c.name for c in left.columns if c.starred and c.name in rights))
+        if st.mentions is not None:
+            st.mentions.append((0, replace(item, using=using)))
+    if item.using_alias:
+        names.add_table(item.using_alias, [], [])
+    conditions = []
+    for at, name in enumerate(using):
+        if name in using[:at]:
+            raise sql_error("42701", f'column name "{name}" appears more than once in USING clause')
+        a, b = _take_name(left, name, "left"), _take_name(right, name, "right")
+        pair = unify(st, [a, b], "JOIN/USING", positions=[0, 0])
+        conditions.append(fns.make_operator(st, "=", a, b))
+        names.columns.insert(at, ScopeColumn(name, item.using_alias or "", _merged(item.kind, *pair)))
+    return conditions
+
+
+def _take_name(side: Scope, name: str, word: str) -> Bound:
+    """A column of USING, which is known by its table only from now on."""
+    found = side.lookup((name,))
+    if not found:
+        raise sql_error("42703", f'column "{name}" specified in USING clause does not exist in {word} table')
+    if len(found) > 1:
+        raise sql_error("42702", f'common column name "{name}" appears more than once in {word} table')
+    found[0].unqualified = found[0].starred = False
+    return found[0].read()
+
+
+def _merged(kind: str, left: Bound, right: Bound) -> Bound:
+    if kind == "FULL":
+        return Coalesce(left.type, (left, right))
+    if kind == "RIGHT" or (kind == "INNER" and not isinstance(left, Col) and isinstance(right, Col)):
+        return right
+    return left

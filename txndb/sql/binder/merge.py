@@ -1,0 +1,77 @@
+"""Binding of MERGE: its source joined with its target, and for each WHEN a condition and values over that row."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.dml import BoundDml, DmlBinder
+from txndb.sql.binder.fk_relations import use_children, use_parents
+from txndb.sql.binder.from_clause import bind_from
+from txndb.sql.binder.inheritance import is_stand_in
+from txndb.sql.binder.scope import Scope
+from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Col, IsTest
+from txndb.sql.plan.logical import Join, JoinKind
+from txndb.sql.plan.physical import MergeAction
+from txndb.sql.types.core import BOOL
+
+
+def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
+    """MERGE."""
+    st, queries = binder.st, binder.queries
+    _check_clauses(node)
+    found = st.find_relation(node.table)
+    if isinstance(found, ViewDesc) or (isinstance(found, TableDesc) and found.query):
+        raise FeatureNotSupportedError(f'cannot execute MERGE on relation "{found.name}"')
+    table = binder.aim(node.table, node.with_, "UPDATE")
+    alias = node.alias or table.name
+    rows = binder.target.rows(alias)
+    own, source, both = binder.target.scope(rows.columns, alias), Scope(), Scope()
+    given = bind_from(queries, (node.source,), source)
+    both.merge(own)
+    both.merge(source)
+    on = binder.condition(node.on, queries.exprs(both, "JOIN conditions"), "JOIN/ON")
+    kind: JoinKind = "INNER" if all(when.matched for when in node.whens) else "LEFT"
+    key = rows.columns[table.columns.index(table.column_at(table.primary.columns[0]))]
+    if is_stand_in(table):
+        key = rows.columns[-2]
+    actions = tuple(_action(binder, when, both if when.matched else source, own, key) for when in node.whens)
+    use_parents(st.catalog, table)
+    use_children(st.catalog, table)
+    st.calls = True
+    return BoundDml(
+        kind="MERGE",
+        table=table,
+        input=Join((*given.columns, *rows.columns), kind, given, rows, (on,)),
+        columns=rows.columns,
+        checks=binder.checks(table, rows.columns),
+        generated=binder.generated(table, rows.columns),
+        actions=actions,
+    )
+
+
+def _check_clauses(node: ast.Merge) -> None:
+    if any(table.recursive for table in node.with_):
+        raise sql_error("42601", "WITH RECURSIVE is not supported for MERGE statement")
+    for at, when in enumerate(node.whens):
+        if any(other.matched == when.matched and other.condition is None for other in node.whens[:at]):
+            raise sql_error("42601", "unreachable WHEN clause specified after unconditional WHEN clause")
+
+
+def _action(binder: DmlBinder, when: ast.MergeWhen, scope: Scope, own: Scope, key: Col) -> MergeAction:
+    exprs = binder.queries.exprs(scope, "MERGE")
+    conditions: tuple[Bound, ...] = (IsTest(BOOL, key, "NULL", when.matched),)
+    if when.condition is not None:
+        conditions += (binder.condition(when.condition, exprs, "WHEN"),)
+    match when.action:
+        case ast.Update(assignments=assignments):
+            return MergeAction(
+                "UPDATE", conditions, binder.in_place(exprs, binder.assignments(assignments, exprs, own))
+            )
+        case ast.Insert(source=source):
+            row = () if source is None else cast(ast.Values, source.body).rows[0]
+            stored = binder.values_row(when.action, binder.insert_columns(when.action, len(row)), row, exprs)
+            return MergeAction("INSERT", conditions, binder.in_place(exprs, tuple(enumerate(stored))))
+    return MergeAction("" if when.action is None else "DELETE", conditions)

@@ -1,0 +1,157 @@
+"""Which of the functions that users made a call means, and of which types its parameters are then.
+
+Each function of the name becomes a candidate with one declared type for each argument as it is written: defaults left
+out, VARIADIC repeated, named ones in the call's order. Of candidates with the same types the one earlier in the search
+path counts; among the rest `functions.resolve` chooses, as it does for what is built in.
+
+Reference: PostgreSQL 15 documentation, 10.3 "Functions".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from txndb.errors import TxndbError, sql_error
+from txndb.sql import functions as builtin
+from txndb.sql.binder.functions import SET_RETURNING, set_returning
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, FunctionDesc
+from txndb.sql.functions import function_exists, resolve
+from txndb.sql.functions.registry import FUNCTIONS
+from txndb.sql.functions.scalar import not_unique
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Const
+from txndb.sql.types.core import ANY, SqlType, type_by_oid
+
+_FAMILIES: Final = ((2277, 2283, 2776, 3500), (5077, 5078))
+"""The polymorphic types that stand for one type together: anyelement's, and anycompatible's."""
+_ELEMENTS: Final = {2277: 2283, 5078: 5077}
+
+
+class Overload(NamedTuple):
+    """A function as one call would use it; None is the built-in one."""
+
+    function: FunctionDesc | None
+    args: tuple[int, ...]
+    places: tuple[int, ...] = ()
+    """For each argument of the call, the parameter that it is for."""
+    spread: bool = False
+    """Whether the last ones are elements of a VARIADIC array."""
+    rank: int = -1
+
+
+def visible_functions(
+    st: Statement, parts: Sequence[str], position: int = 1
+) -> list[tuple[int, FunctionDesc]]:
+    """The functions that a name may mean, each with the place of its schema in the path."""
+    found = st.catalog.overloads(st.info.database_id, parts[-1])
+    if not found:
+        return []
+    path = [name for name in st.schemas_of(parts, position) if len(parts) > 1 or name != st.info.temporary]
+    in_public = [one for one in found if one.schema_id == PUBLIC_SCHEMA_ID]
+    if not position and len(parts) == 1 and (in_public or function_exists(parts[0])):
+        # Or a user could have a CHECK call a function of his own, by his search path.
+        found = [one for one in found if one in in_public or st.demands.user.of(one.owner_id).superuser]
+    ids = [schema.id for name in path if (schema := st.catalog.schema(name, st.info.database_id))]
+    return sorted(((ids.index(f.schema_id), f) for f in found if f.schema_id in ids), key=itemgetter(0))
+
+
+def argument_names(call: ast.FunctionCall) -> list[str]:
+    """The names of a call's last arguments; 42601 for one twice, or before one without."""
+    names: list[str] = []
+    for arg in call.args:
+        if not isinstance(arg, ast.NamedArg):
+            if names:
+                raise sql_error("42601", "positional argument cannot follow named argument", position=arg.pos)
+        elif arg.name in names:
+            raise sql_error("42601", f'argument name "{arg.name}" used more than once', position=arg.pos)
+        else:
+            names.append(arg.name)
+    return names
+
+
+def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: list[str]) -> Overload | None:
+    declared = function.arguments
+    takes = [at for at, a in enumerate(declared) if function.procedure or a.mode in "ibv"]
+    count = len(call.args) - len(names)
+    if takes and declared[takes[-1]].mode == "v" and not call.variadic and len(call.args) >= len(takes):
+        if names:
+            return None
+        array, more = declared[takes[-1]].type_oid, count - len(takes) + 1
+        element = _ELEMENTS.get(array) or type_by_oid(array).element
+        oids = [declared[at].type_oid for at in takes[:-1]] + [element] * more
+        return Overload(function, tuple(oids), (*takes[:-1], *takes[-1:] * more), True, rank)
+    left = {declared[at].name: at for at in takes[count:]}
+    if count > len(takes) or not left.keys() >= set(names):
+        return None
+    places = (*takes[:count], *(left[name] for name in names))
+    if any(declared[at].default is None for at in takes if at not in places):
+        return None
+    return Overload(function, tuple(declared[at].type_oid for at in places), places, False, rank)
+
+
+def _built_in(st: Statement, call: ast.FunctionCall, actual: list[SqlType]) -> tuple[int, ...] | None:
+    """The types that the system's function of that name would take."""
+    name = call.name[-1]
+    found = st.virtual.find_function(name, len(actual))
+    if found is not None:
+        return found.arg_oids
+    for row in FUNCTIONS.get(name, ()):
+        if row.variadic == ANY.oid and len(row.args) <= len(actual):  # it takes all, and matches none exactly
+            return row.args + (ANY.oid,) * (len(actual) - len(row.args))
+    with suppress(TxndbError):
+        if name in SET_RETURNING:
+            return tuple(
+                arg.type.oid for arg in set_returning(st, name, [Const(t, None) for t in actual], 0)[0]
+            )
+        resolve = builtin.resolve_aggregate if builtin.is_aggregate(name) else builtin.resolve_function
+        return tuple(type_.oid for type_ in resolve(name, actual).arg_types)
+    return None
+
+
+def choose_overload(
+    st: Statement, call: ast.FunctionCall, actual: list[SqlType], domains: Sequence[int]
+) -> Overload | None:
+    """The function that a call means; None if none fits, 42725 if several do. `domains`: of the arguments, where that
+    is known."""
+    names = argument_names(call)
+    visible = visible_functions(st, call.name, call.pos)
+    candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
+    if len(call.name) == 1 and not names and (own := _built_in(st, call, actual)) is not None:
+        candidates.append(Overload(None, own))
+
+    def precedence(one: Overload) -> tuple[int, int, bool]:
+        declared = [one.function.arguments[at].domain_id for at in one.places] if one.function else domains
+        return sum(a != b for a, b in zip(declared, domains, strict=True)), one.rank, one.spread
+
+    candidates.sort(key=precedence)
+    first = {one.args: one for one in reversed(candidates)}
+    oids = tuple(type_.oid for type_ in actual)
+    try:
+        found = first.get(oids) or resolve.choose(list(first.values()), oids)
+    except resolve.AmbiguousError:
+        raise not_unique(".".join(call.name), actual) from None
+    if (
+        found
+        and sum(one.args == found.args and precedence(one) == precedence(found) for one in candidates) > 1
+    ):
+        raise not_unique(".".join(call.name), actual)
+    return found
+
+
+def concrete_types(declared: Sequence[int], actual: Sequence[SqlType]) -> Callable[[int], SqlType]:
+    """What each type stands for where arguments of the `declared` types are of the `actual` ones."""
+    elements: dict[int, SqlType | None] = {}
+    for family in _FAMILIES:
+        own = tuple(oid if oid in family else 0 for oid in declared)
+        elements |= dict.fromkeys(family, resolve.bind_polymorphic(own, actual))
+    return lambda oid: resolve.concrete(oid, elements.get(oid))
+
+
+def is_determined(oid: int, inputs: Iterable[int]) -> bool:
+    """Whether inputs of these types say what a result of that type is."""
+    given = set(inputs)
+    return all(oid not in family or not given.isdisjoint(family) for family in _FAMILIES)

@@ -1,0 +1,141 @@
+"""Row-level security: the policies of a table as conditions over its rows.
+
+A row has to pass one permissive policy and all restrictive ones. Those of the table that is named count, also for the
+rows of its partitions and children.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Protocol
+
+from txndb.errors import sql_error
+from txndb.sql.binder.definitions import parse_located
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.inheritance import table_oid
+from txndb.sql.binder.inline_subqueries import all_inlined
+from txndb.sql.binder.privileges import Demand
+from txndb.sql.binder.scope import Scope, ScopeColumn, Statement
+from txndb.sql.binder.views import inside_text
+from txndb.sql.catalog.acl.historical import NOT_FOR_THE_PAST
+from txndb.sql.catalog.acl.lists import UPDATE
+from txndb.sql.catalog.descriptors import PolicyDesc, TableDesc
+from txndb.sql.catalog.mentions import PUBLIC
+from txndb.sql.parse import ast
+from txndb.sql.parse.walk import nodes_in
+from txndb.sql.plan.expr import Bound, Call, Col, Const, Or
+from txndb.sql.plan.logical import Barrier, Filter, Logical, Scan
+from txndb.sql.types.core import BOOL
+
+
+class QueryBinder(Protocol):
+    """What this needs of the query binder."""
+
+    st: Statement
+
+    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
+        """A binder of expressions."""
+
+
+def policy_binder(queries: QueryBinder, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
+    """Over a row of the table. Nobody needs a right on the columns that a policy reads there."""
+    scope = Scope()
+    scope.tables.append(table.name)
+    for column, col in zip(table.columns, cols, strict=True):
+        if not column.hidden:
+            scope.columns.append(ScopeColumn(column.name, table.name, col, relation_id=table.id))
+    scope.columns.append(table_oid(table, cols, table.name))
+    return queries.exprs(scope, "policy expressions")
+
+
+class Policies:
+    """Those that restrict a role in a table, over the columns of one scan."""
+
+    def __init__(self, queries: QueryBinder, demand: Demand, table: TableDesc, cols: Sequence[Col]) -> None:
+        if not queries.st.info.row_security:
+            raise sql_error(
+                "42501", f'query would be affected by row-level security policy for table "{table.name}"'
+            )
+        self._st, self._authority, self._table = queries.st, demand.authority, table
+        self._exprs = policy_binder(queries, table, cols)
+
+    def _bound(self, policy: PolicyDesc, text: str) -> Bound:
+        name, under_way = self._table.name, self._st.demands.in_policies
+        if text == NOT_FOR_THE_PAST:
+            detail = "It reads other tables, calls a function, or its table has other columns now."
+            raise sql_error(
+                "42501", f'policy "{policy.name}" for table "{name}" cannot judge the past', detail=detail
+            )
+        node = parse_located(text)
+        if self._table.id in under_way and any(isinstance(part, ast.Query) for part in nodes_in(node)):
+            raise sql_error("42P17", f'infinite recursion detected in policy for relation "{name}"')
+        under_way.append(self._table.id)
+        with inside_text(self._st, PUBLIC, policy.uses, self._authority):
+            bound = self._exprs.bind_condition(node, "POLICY")
+        under_way.pop()
+        return bound
+
+    def _conditions(self, command: str, *, new: bool = False) -> list[tuple[str, Bound]]:
+        """The permissive ones together, then each restrictive one with its name."""
+        permissive, restrictive = [], []
+        for policy in self._table.policies:
+            text = policy.check if new and policy.check is not None else policy.using
+            applies = policy.command in ("ALL", command) and any(
+                map(self._authority.acts_for, policy.role_ids)
+            )
+            if text is None or not applies:
+                continue
+            if policy.permissive:
+                permissive.append(self._bound(policy, text))
+            else:
+                restrictive.append((f' "{policy.name}"', self._bound(policy, text)))
+        if not permissive:
+            return [("", Const(BOOL, False))]
+        return [("", Or(BOOL, tuple(permissive)) if permissive[1:] else permissive[0]), *restrictive]
+
+    def visible(self, rows: Logical, *commands: str, widened: bool = False) -> Logical:
+        """The rows that pass for all these commands. `widened`: subqueries may add their columns, which is faster."""
+        conditions = tuple(dict.fromkeys(one for command in commands for _, one in self._conditions(command)))
+        if widened:
+            rows = self._exprs.take_applies(rows)
+        return Barrier(
+            rows.columns, Filter(rows.columns, rows, all_inlined(self._st, self._exprs.applies, conditions))
+        )
+
+    def tests(self, command: str, *, new: bool, which: str = "new row") -> tuple[Bound, ...]:
+        """Conditions that are true, or raise 42501."""
+        tests = []
+        for name, condition in self._conditions(command, new=new):
+            message = f'{which} violates row-level security policy{name} for table "{self._table.name}"'
+            tests.append(
+                Call(BOOL, "policy", (condition,), partial(_must_hold, message), strict=False, volatility="s")
+            )
+        return all_inlined(self._st, self._exprs.applies, tests)
+
+
+def _must_hold(message: str, holds: bool | None) -> bool:
+    if not holds:
+        raise sql_error("42501", message)
+    return True
+
+
+def readable(queries: QueryBinder, scan: Scan, rows: Logical) -> Logical:
+    """Those of a scan's `rows` that may be read."""
+    demand = queries.st.demands.of_scans[scan.columns[0].id]
+    if not queries.st.demands.is_restricted(demand, scan.table):
+        return rows
+    return Policies(queries, demand, scan.table, scan.columns).visible(rows, "SELECT", widened=True)
+
+
+def lockable(queries: QueryBinder, scan: Scan) -> Logical:
+    """The rows that may be locked: that takes UPDATE, also on the views between the locking clause and the table."""
+    demands = queries.st.demands
+    demand = demands.of_scans[scan.columns[0].id]
+    above: Demand | None = demand
+    while above is not None and above is not demands.via:
+        above.add(UPDATE)
+        above = above.via
+    if not queries.st.demands.is_restricted(demand, scan.table):
+        return scan
+    return Policies(queries, demand, scan.table, scan.columns).visible(scan, "UPDATE")

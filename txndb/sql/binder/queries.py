@@ -1,0 +1,730 @@
+"""Binding of queries: SELECT, VALUES and set operations to logical plans.
+
+The order is SQL's: FROM, WHERE, GROUP BY and aggregates, HAVING, target list, DISTINCT, ORDER BY, LIMIT. Sort keys
+that are not output columns travel as extra columns of the projection and are cut off after the sort.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.coerce import coerce, common_type, type_display, unify
+from txndb.sql.binder.domains import domain_of
+from txndb.sql.binder.expressions import ExprBinder, row_fields, sort_item, start_of, target_places
+from txndb.sql.binder.fields import all_fields
+from txndb.sql.binder.from_clause import bind_from
+from txndb.sql.binder.grouping import group
+from txndb.sql.binder.grouping_sets import grouping_sets, keys_of
+from txndb.sql.binder.inline_subqueries import inlined
+from txndb.sql.binder.locking import bind_locking
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.srf import add_sets, contains_set
+from txndb.sql.binder.subqueries import Beforehand, columns_read
+from txndb.sql.binder.views import fields_text, star_text
+from txndb.sql.binder.windows import add_windows, named_windows
+from txndb.sql.bridge import yield_point
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import (
+    Aggregate,
+    Bound,
+    Col,
+    Const,
+    Frame,
+    MakeArray,
+    Param,
+    Places,
+    WindowCall,
+    columns_of,
+    is_volatile,
+    needs_grouping,
+    transform,
+    walk,
+)
+from txndb.sql.plan.logical import (
+    ClaimRows,
+    Distinct,
+    Filter,
+    Limit,
+    LockTarget,
+    Logical,
+    Project,
+    Sort,
+    SortItem,
+    ValuesRows,
+    Window,
+    set_operation,
+)
+from txndb.sql.types.core import INT8, RECORD, TEXT, UNKNOWN, SqlType
+
+
+class _Target(msgspec.Struct):
+    """One bound item of a target list."""
+
+    name: str
+    expr: Bound
+    node: ast.Expr
+
+    def is_written(self, node: ast.Expr) -> bool:
+        """Whether that is its text; a star is the text of none of its columns."""
+        return self.node == node and not isinstance(node, ast.Star | ast.FieldSelect)
+
+
+class QueryBinder:
+    """Binds the queries of one statement."""
+
+    def __init__(self, statement: Statement) -> None:
+        self.st = statement
+
+    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
+        """A binder of expressions in `scope`."""
+        return ExprBinder(self.st, scope, self.bind_query, clause=clause, aggregates=aggregates)
+
+    def bind_query(
+        self, query: ast.Query, scope: Scope, *, keep_unknown: bool = False
+    ) -> tuple[Logical, list[str]]:
+        """A whole query in a fresh scope (whose parent is the enclosing query's); its plan and column names.
+
+        With `keep_unknown` untyped constants of the target list stay so, for `settle_unknown`.
+        """
+        self.st.define(query.with_, scope)
+        try:
+            plan, names = self._bind_body(query, scope, keep_unknown=keep_unknown)
+            if query.with_ties:  # the rows are chosen before the sort keys are cut off
+                query = msgspec.structs.replace(query, limit=None)
+            if query.limit is not None or query.offset is not None:
+                plan = self._limit(query, plan, scope)
+        finally:
+            for _ in query.with_:
+                self.st.ctes.pop()
+        return plan, names
+
+    def _bind_body(
+        self, query: ast.Query, scope: Scope, *, keep_unknown: bool = False
+    ) -> tuple[Logical, list[str]]:
+        body = query.body
+        if isinstance(body, ast.Select):
+            return SelectBinder(self, query, body, scope, keep_unknown=keep_unknown).bind()
+        if query.locking:
+            strength = query.locking[0].strength
+            if isinstance(body, ast.Values):
+                raise sql_error("0A000", f"FOR {strength} cannot be applied to VALUES")
+            raise sql_error("0A000", f"FOR {strength} is not allowed with UNION/INTERSECT/EXCEPT")
+        match body:
+            case ast.Values():
+                plan, names = self.bind_values(body, scope)
+            case ast.SetOperation():
+                plan, names = self._set_operation(body, scope)
+            case ast.Query():
+                plan, names = self.bind_query(body, scope)
+        if query.order_by:
+            plan = self._sort_output(query, plan, names, scope)
+        return plan, names
+
+    def with_ties(self, query: ast.Query, plan: Logical, items: Sequence[SortItem], scope: Scope) -> Logical:
+        """The first rows in order, and those that are equal to the last of them."""
+        if query.locking and query.locking[0].wait == "SKIP LOCKED":
+            raise sql_error("42601", "SKIP LOCKED and WITH TIES options cannot be used together")
+        order = tuple((item.expr, item.descending, item.nulls_first) for item in items)
+        rank = WindowCall(INT8, "rank", (), None, None, (), order, Frame())
+        column = self.st.new_col(INT8, "rank")
+        ranked = Window((*plan.columns, column), plan, (rank,))
+        first = Beforehand()
+        last, offset = self._bounds(query, scope, first)
+        assert last is not None
+        if last == Const(INT8, None):
+            raise sql_error("2201W", "row count cannot be null in FETCH FIRST ... WITH TIES clause")
+        if offset is not None:
+            last = fns.make_operator(self.st, "+", last, offset)
+        wanted = fns.make_operator(self.st, "<=", column, last)
+        return Project(plan.columns, first.around(Filter(ranked.columns, ranked, (wanted,))), plan.columns)
+
+    def _limit(self, query: ast.Query, plan: Logical, scope: Scope) -> Logical:
+        first = Beforehand()
+        limited = first.around(Limit(plan.columns, plan, *self._bounds(query, scope, first)))
+        return limited if isinstance(limited, Limit) else Project(plan.columns, limited, plan.columns)
+
+    def _bounds(self, query: ast.Query, scope: Scope, first: Beforehand) -> list[Bound | None]:
+        """LIMIT and OFFSET."""
+        bounds: list[Bound | None] = []
+        for node, clause in ((query.limit, "LIMIT"), (query.offset, "OFFSET")):
+            if node is None:
+                bounds.append(None)
+                continue
+            exprs = self.exprs(scope, clause)
+            expr = exprs.bind_as(node, INT8, "a")
+            for col in columns_read(exprs, expr):
+                message = f"argument of {clause} must not contain variables"
+                raise sql_error("42P10", message, position=exprs.positions.get(col.id, node.pos))
+            bounds.append(first.value(exprs, expr) if exprs.applies else expr)
+        return bounds
+
+    def bind_values(
+        self, body: ast.Values, scope: Scope, targets: list[SqlType] | None = None
+    ) -> tuple[Logical, list[str]]:
+        """VALUES; the types are unified by column, except where `targets` says what INSERT wants."""
+        exprs = self.exprs(scope.beside(), "VALUES")
+        rows = [exprs.values_of(ast.RowExpr(row)) for row in body.rows]
+        width = len(rows[0])
+        for row, values in zip(body.rows, rows, strict=True):
+            if len(values) != width:
+                raise sql_error("42601", "VALUES lists must all be the same length", position=row[0].pos)
+        for i in range(width):
+            column = [row[i] for row in rows]
+            if targets is None or len(rows) > 1 or column[0].type.oid != UNKNOWN.oid:
+                column = unify(
+                    self.st,
+                    column,
+                    "VALUES",
+                    positions=[start_of(row[min(i, len(row) - 1)]) for row in body.rows],
+                )
+            for cells, value in zip(rows, column, strict=True):
+                cells[i] = value
+        names = [f"column{i + 1}" for i in range(width)]
+        cols = tuple(self.st.new_col(e.type, n) for e, n in zip(rows[0], names, strict=True))
+        if exprs.applies:
+            return self._values_with_subqueries(exprs, rows, cols), names
+        return ValuesRows(cols, tuple(tuple(r) for r in rows)), names
+
+    def _values_with_subqueries(
+        self, exprs: ExprBinder, rows: list[list[Bound]], cols: tuple[Col, ...]
+    ) -> Logical:
+        if len(rows) > 1:
+            cells = MakeArray(RECORD, tuple(MakeArray(RECORD, tuple(row)) for row in rows))
+            return ValuesRows(
+                cols, tuple(row.children() for row in inlined(self.st, exprs.applies, cells).children())
+            )
+        plan = exprs.take_applies(ValuesRows((), ((),)))
+        return Project(cols, plan, tuple(rows[0]))
+
+    def _set_operation(self, body: ast.SetOperation, scope: Scope) -> tuple[Logical, list[str]]:
+        first, names = self.bind_operand(body.operands[0], scope)
+        inputs, types = [first], [c.type for c in first.columns]
+        domains = [self.st.domains.get(c.id, 0) for c in first.columns]
+
+        def combined() -> Logical:
+            columns = tuple(self.st.new_col(t, n) for t, n in zip(types, names, strict=True))
+            return set_operation(columns, body.op, body.all, inputs)
+
+        for operand in body.operands[1:]:
+            right, _ = self.bind_operand(operand, scope)
+            if len(types) != len(right.columns):
+                raise sql_error(
+                    "42601",
+                    f"each {body.op} query must have the same number of columns",
+                    position=target_places(operand, 1)[0],
+                )
+            places = target_places(operand, len(types))
+            domains = [
+                d if d == self.st.domains.get(c.id) else 0
+                for d, c in zip(domains, right.columns, strict=True)
+            ]
+            common = [
+                common_type([type_, column.type], body.op, position=place)
+                for type_, column, place in zip(types, right.columns, places, strict=True)
+            ]
+            if (
+                common != types
+            ):  # As in PostgreSQL, the operands so far are combined in the types that they had.
+                inputs, types = [self.retype(self.settle_unknown(combined(), common), common)], common
+            inputs.append(self.retype(self.settle_unknown(right, types), types))
+            if not body.all:
+                for type_, place in zip(types, target_places(body, len(types)), strict=True):
+                    fns.must_compare(type_, place)
+        plan = combined()
+        self.st.domains.update(zip((column.id for column in plan.columns), domains, strict=True))
+        return plan, names
+
+    def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
+        """One side of a set operation; its untyped constants stay so."""
+        inner = scope.beside()
+        if isinstance(body, ast.Query):
+            result = self.bind_query(body, inner, keep_unknown=True)
+        else:
+            result = self._bind_body(ast.Query(body=body, pos=body.pos), inner, keep_unknown=True)
+        return result
+
+    def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
+        """The plan with its untyped constants read as `types` (as text where that is not possible)."""
+        if not any(c.type.oid == UNKNOWN.oid for c in plan.columns):
+            return plan
+        if not isinstance(plan, Project):
+            exprs: list[Bound] = list(plan.columns)
+            below: Logical = plan
+        else:
+            exprs, below = list(plan.exprs), plan.input
+        cols = list(plan.columns)
+        for i, (expr, type_) in enumerate(zip(exprs, types, strict=False)):
+            if expr.type.oid == UNKNOWN.oid:
+                known = isinstance(expr, Const | Param)
+                exprs[i] = coerce(self.st, expr, type_.base if known else TEXT, "i" if known else "e")
+                cols[i] = self.st.new_col(exprs[i].type, cols[i].name)
+        return Project(tuple(cols), below, tuple(exprs))
+
+    def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
+        """The plan with its columns coerced to `types`."""
+        if all(c.type == t for c, t in zip(plan.columns, types, strict=True)):
+            return plan
+        exprs = tuple(coerce(self.st, c, t, "i") for c, t in zip(plan.columns, types, strict=True))
+        cols = tuple(
+            c if e is c else self.st.new_col(t, c.name)
+            for c, e, t in zip(plan.columns, exprs, types, strict=True)
+        )
+        return Project(cols, plan, exprs)
+
+    def _sort_output(self, query: ast.Query, plan: Logical, names: list[str], scope: Scope) -> Logical:
+        """ORDER BY of a set operation or VALUES: output columns only."""
+        exprs = self.exprs(scope, "ORDER BY")
+        items: list[SortItem] = []
+        for key in query.order_by:
+            col = output_column(key.expr, names, list(plan.columns))
+            if col is None:
+                output = Scope()
+                output.add_table("", names, list(plan.columns))
+                self.exprs(output, "ORDER BY").bind(key.expr)  # raises for a name that is no output column
+                raise sql_error(
+                    "0A000",
+                    "invalid UNION/INTERSECT/EXCEPT ORDER BY clause",
+                    detail="Only result column names can be used, not expressions or functions.",
+                    hint="Add the expression/function to every SELECT, or move the UNION into a FROM clause.",
+                    position=start_of(key.expr),
+                )
+            items.append(sort_item(exprs, key, col))
+        plan = Sort(plan.columns, plan, tuple(items))
+        return self.with_ties(query, plan, items, scope) if query.with_ties else plan
+
+
+def output_column(
+    node: ast.Expr, names: list[str], columns: list[Col], clause: str = "ORDER BY"
+) -> Col | None:
+    """The output column that an ORDER BY or GROUP BY item means by position or name."""
+    if isinstance(node, ast.Literal) and node.kind != "integer":
+        raise sql_error("42601", f"non-integer constant in {clause}", position=node.pos)
+    if isinstance(node, ast.Literal):
+        assert isinstance(node.value, int)
+        if not 1 <= node.value <= len(names):
+            raise sql_error(
+                "42P10", f"{clause} position {node.value} is not in select list", position=node.pos
+            )
+        return columns[node.value - 1]
+    if isinstance(node, ast.ColumnRef) and len(node.parts) == 1:
+        found = {c for n, c in zip(names, columns, strict=True) if n == node.parts[0]}
+        if len(found) > 1:
+            raise sql_error("42702", f'{clause} "{node.parts[0]}" is ambiguous', position=node.pos)
+        for n, c in zip(names, columns, strict=True):
+            if n == node.parts[0]:
+                return c
+    return None
+
+
+class SelectBinder:
+    """Binds one SELECT with the ORDER BY of its query."""
+
+    def __init__(
+        self,
+        queries: QueryBinder,
+        query: ast.Query,
+        select: ast.Select,
+        scope: Scope,
+        *,
+        keep_unknown: bool = False,
+    ) -> None:
+        self.keep_unknown = (
+            keep_unknown and not select.distinct and not query.order_by and not select.group_by
+        )
+        self.queries = queries
+        self.st = queries.st
+        self.query = query
+        self.select = select
+        self.scope = scope
+        self.claims: tuple[LockTarget, ...] = ()
+        self.exprs = queries.exprs(scope, "", aggregates=True)
+        self.exprs.windows = named_windows(select.windows)
+        self.exprs.sets_allowed = True
+
+    def bind(self) -> tuple[Logical, list[str]]:
+        """The plan and the output columns' names."""
+        select = self.select
+        if select.into is not None:
+            raise sql_error("42601", "SELECT ... INTO is not allowed here", position=select.into.name.pos)
+        plan = bind_from(self.queries, select.from_, self.scope)
+        if select.where is not None:
+            where = self.queries.exprs(self.scope, "WHERE")
+            condition = where.bind_condition(select.where, "WHERE")
+            plan = where.take_applies(plan)
+            plan = Filter(plan.columns, plan, (condition,))
+        if self.query.locking:
+            if select.distinct:
+                self._must_not_lock("DISTINCT clause")
+            plan, self.claims = bind_locking(self.queries, self.query.locking, plan, self.scope)
+        targets = self._targets()
+        if select.distinct and not select.distinct_on:
+            for target in targets:
+                fns.must_compare(target.expr.type, start_of(target.node))
+        items = self._sort_items(targets)
+        on = [self._distinct_key(node, targets) for node in select.distinct_on]
+        having = None
+        if select.having is not None:
+            windows, self.exprs.windows, self.exprs.clause = self.exprs.windows, None, "HAVING"
+            self.exprs.sets_allowed = False
+            having = self.exprs.bind_condition(select.having, "HAVING")
+            self.exprs.windows, self.exprs.clause, self.exprs.sets_allowed = windows, "", True
+        grouped = bool(select.group_by) or having is not None
+        exprs = [t.expr for t in targets] + [i.expr for i in items] + on
+        exprs += [having] if having is not None else []
+        if grouped or self.exprs.for_subqueries or any(map(needs_grouping, exprs)):
+            what = "GROUP BY clause" if select.group_by else "HAVING clause"
+            self._must_not_lock(what if grouped else "aggregate functions")
+            plan, exprs = self._group(plan, targets, exprs)
+        else:
+            plan = self.exprs.take_applies(plan)
+        if having is not None:
+            plan = Filter(plan.columns, plan, (exprs.pop(),))
+        before = plan
+        plan, exprs = add_windows(self.st, plan, exprs)
+        if plan is not before:
+            self._must_not_lock("window functions")
+        before = plan
+        sets_last = bool(on and items) and not any(map(contains_set, exprs[len(targets) :]))
+        if not sets_last:
+            plan, exprs = add_sets(self.st, plan, exprs)
+        if plan is not before:
+            self._must_not_lock("set-returning functions in the target list")
+        names = [t.name for t in targets]
+        sorted_by = len(targets) + len(items)
+        outputs, keys, on = exprs[: len(targets)], exprs[len(targets) : sorted_by], exprs[sorted_by:]
+        if sets_last and any(map(contains_set, outputs)):
+            plan = self._sets_of_distinct(plan, names, outputs, keys, items, on)
+        else:
+            plan = self._output(plan, names, outputs, keys, items, on)
+        domains = [domain_of(self.st, target.node, target.expr) for target in targets]
+        self.st.domains.update(zip((column.id for column in plan.columns), domains, strict=True))
+        return plan, names
+
+    def _must_not_lock(self, what: str) -> None:
+        if self.query.locking:
+            raise sql_error("0A000", f"FOR {self.query.locking[0].strength} is not allowed with {what}")
+
+    def _sets_of_distinct(
+        self,
+        plan: Logical,
+        names: list[str],
+        outputs: list[Bound],
+        keys: list[Bound],
+        items: list[SortItem],
+        on: list[Bound],
+    ) -> Logical:
+        """A sorted DISTINCT ON chooses its rows before the set-returning functions that it does not look at run."""
+        plain = [expr for expr in outputs if not contains_set(expr)]
+        early = [*plan.columns, *plain]
+        plan = self._output(plan, ["early"] * len(early), early, keys, items, on)
+        computed = iter(plan.columns[len(early) - len(plain) :])
+        plan, exprs = add_sets(self.st, plan, [e if contains_set(e) else next(computed) for e in outputs])
+        return Project(tuple(self._columns(names, exprs)), plan, tuple(exprs))
+
+    def _distinct_key(self, node: ast.Expr, targets: list[_Target]) -> Bound:
+        """One of DISTINCT ON."""
+        probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
+        column = output_column(node, [t.name for t in targets], probes, "SELECT DISTINCT ON")
+        return targets[-1 - column.id].expr if column is not None else self.exprs.bind_known(node)
+
+    def _group(
+        self, plan: Logical, targets: list[_Target], exprs: list[Bound]
+    ) -> tuple[Logical, list[Bound]]:
+        items = self.select.group_by
+        distinct = isinstance(items[0], ast.GroupingSet) and items[0].kind == "DISTINCT" if items else False
+        items = items[distinct:]
+        sets = grouping_sets(items, distinct=distinct)
+        nodes = (
+            keys_of(*items) if sets is None else tuple(dict.fromkeys(node for keys in sets for node in keys))
+        )
+        keys = [self._group_key(node, targets) for node in nodes]
+        for node, key in zip(nodes, keys, strict=True):
+            fns.must_compare(key.type, start_of(node))
+            if sets is not None and keys.count(key) > 1:
+                self._must_name_first_output(node, key, targets)
+        if any(map(contains_set, keys)):
+            plan, keys, exprs = self._sets_first(plan, keys, exprs)
+        # One key may be written in several ways: by number, by name, with its table.
+        places = None
+        if sets is not None:
+            first = {node: keys.index(key) for node, key in zip(nodes, keys, strict=True)}
+            places = [[first[node] for node in held] for held in sets]
+        return group(self.st, self.exprs, plan, keys, exprs, places)
+
+    def _must_name_first_output(self, node: ast.Expr, key: Bound, targets: list[_Target]) -> None:
+        """Equal keys are one here. In PostgreSQL a set may hold one of two equal outputs, and the other is NULL."""
+        if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
+            return
+        probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
+        column = output_column(node, [t.name for t in targets], probes, "GROUP BY")
+        if column is not None and any(t.expr == key for t in targets[: -1 - column.id]):
+            message = "grouping sets over two output columns with the same expression are not supported"
+            raise sql_error("0A000", message, hint="Name the two in a subquery.", position=node.pos)
+
+    def _sets_first(
+        self, plan: Logical, keys: list[Bound], exprs: list[Bound]
+    ) -> tuple[Logical, list[Bound], list[Bound]]:
+        """What is grouped by is there before."""
+        plan, lowered = add_sets(self.st, self.exprs.take_applies(plan), keys)
+        made = list(zip(keys, lowered, strict=True))
+
+        def replace(node: Bound) -> Bound | None:
+            return next((new for old, new in made if old == node and contains_set(old)), None)
+
+        return plan, lowered, [transform(expr, replace) for expr in exprs]
+
+    def _targets(self) -> list[_Target]:
+        targets: list[_Target] = []
+        for target in self.select.targets:
+            if isinstance(target.expr, ast.Star):
+                targets += self._star(target.expr)
+                continue
+            if isinstance(target.expr, ast.FieldSelect) and target.expr.field == "*":
+                targets += (fields := self._fields(target.expr))
+                if self.st.stars is not None and fields:
+                    self.st.stars[target.pos] = fields_text(field.name for field in fields)
+                continue
+            bound = self.exprs.bind(target.expr) if self.keep_unknown else self.exprs.bind_known(target.expr)
+            targets.append(_Target(target.alias or output_name(target.expr), bound, target.expr))
+        return targets
+
+    def _fields(self, node: ast.FieldSelect) -> list[_Target]:
+        """`(row).*`."""
+        row = self.exprs.bind(node.base)
+        if not row.type.fields and row.type.category != "C":
+            message = f"type {type_display(row.type)} is not composite"
+            raise sql_error("42809", message, position=node.base.pos)
+        return [_Target(name, field, node) for name, field in all_fields(self.st, row)]
+
+    def _star(self, star: ast.Star) -> list[_Target]:
+        if len(star.qualifier) > 1 and not self.st.has_schema(star.qualifier[-2]):
+            table = star.qualifier[-1]
+            raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=star.pos)
+        table = star.qualifier[-1] if star.qualifier else ""
+        scope = next((s for s in self.scope.outwards() if table and s.has_table(table)), self.scope)
+        found = expand_star(scope, star)
+        if scope is not self.scope:
+            found = list(zip((name for name, _ in found), row_fields(self.exprs.bind(star)), strict=True))
+        if self.st.stars is not None:
+            columns = [c for c in scope.columns if (c.table == table and c.listed if table else c.starred)]
+            self.st.stars[star.pos] = star_text(columns)
+        return [_Target(name, expr, star) for name, expr in found]
+
+    def _sort_items(self, targets: list[_Target]) -> list[SortItem]:
+        names = [t.name for t in targets]
+        items = []
+        for key in self.query.order_by:
+            expr = self._output_expr(key.expr, names, targets, "ORDER BY")
+            if expr is None and self.exprs.applies:  # as in GROUP BY
+                expr = next((t.expr for t in targets if t.is_written(key.expr)), None)
+            items.append(sort_item(self.exprs, key, expr))
+        return items
+
+    def _output_expr(
+        self, node: ast.Expr, names: list[str], targets: list[_Target], clause: str
+    ) -> Bound | None:
+        """What an ORDER BY item or GROUP BY position or name means, if it is an output column."""
+        if not isinstance(node, ast.Literal | ast.ColumnRef):
+            return None
+        yield_point(len(targets) // 4)
+        probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
+        if clause == "ORDER BY" and isinstance(node, ast.ColumnRef) and len(node.parts) == 1:
+            same = {id_ for id_, n in enumerate(names) if n == node.parts[0]}
+            exprs = [targets[i].expr for i in sorted(same)]
+            if exprs and all(e == exprs[0] for e in exprs):
+                return exprs[0]
+        col = output_column(node, names, probes, clause)
+        return None if col is None else targets[-1 - col.id].expr
+
+    def _group_key(self, node: ast.Expr, targets: list[_Target]) -> Bound:
+        """GROUP BY: an input column wins over an output name (PostgreSQL's rule)."""
+        if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
+            return self.exprs.bind(node)
+        key = self._output_expr(node, [t.name for t in targets], targets, "GROUP BY")
+        if key is None:  # subqueries that are written alike would be bound as two
+            key = next((t.expr for t in targets if self.exprs.applies and t.is_written(node)), None)
+        if key is None:
+            binder = self.queries.exprs(self.scope, "GROUP BY")
+            binder.sets_allowed = True
+            key = binder.bind_known(node)
+            self.exprs.applies += binder.applies
+        if needs_grouping(key):
+            raise sql_error("42803", "aggregate functions are not allowed in GROUP BY", position=node.pos)
+        if any(isinstance(part, WindowCall) for part in walk(key)):
+            place = next(target.node.pos for target in targets if target.expr is key)
+            raise sql_error("42P20", "window functions are not allowed in GROUP BY", position=place)
+        return key
+
+    def _output(
+        self,
+        plan: Logical,
+        names: list[str],
+        outputs: list[Bound],
+        sort_exprs: list[Bound],
+        items: list[SortItem],
+        distinct_by: list[Bound],
+    ) -> Logical:
+        """Projection, DISTINCT and ORDER BY."""
+        exprs = list(outputs)
+        cols = self._columns(names, exprs)
+        keys: list[SortItem] = []
+        places = Places(exprs if items else ())
+        for expr, item in zip(sort_exprs, items, strict=True):
+            if isinstance(expr, Const):
+                continue
+            at = places.get(expr)
+            if at is None:
+                if self.select.distinct and not self.select.distinct_on:
+                    raise sql_error(
+                        "42P10",
+                        "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
+                        position=self.query.order_by[0].pos,
+                    )
+                at = len(exprs)
+                exprs.append(expr)
+                places.append(expr)
+                cols.append(expr if isinstance(expr, Col) else self.st.new_col(expr.type, "sort"))
+            keys.append(SortItem(cols[at], item.descending, item.nulls_first))
+        for column in [column for target in self.claims for column in target.key]:
+            if column not in cols:
+                exprs.append(column)
+                cols.append(column)
+        on = self._distinct_on(distinct_by, exprs, cols, keys)
+        late = set[int]()
+        if keys and (on or not self.select.distinct):
+            late = _volatile_outputs(cols, exprs, [*(k.expr for k in keys), *on])
+        if late:
+            plan = _project_early(plan, cols, exprs, late)
+        elif tuple(cols) != plan.columns or any(e != c for e, c in zip(exprs, cols, strict=True)):
+            plan = Project(tuple(cols), plan, tuple(exprs))
+        if self.select.distinct and not on:
+            plan = Distinct(plan.columns, plan)
+        if keys:
+            plan = Sort(plan.columns, plan, tuple(keys))
+        if self.claims:
+            plan = ClaimRows(plan.columns, plan, self.claims)
+        if self.query.with_ties:
+            plan = self.queries.with_ties(self.query, plan, keys, self.scope)
+        if late:
+            plan = Project(tuple(cols), plan, tuple(exprs[i] if i in late else c for i, c in enumerate(cols)))
+        if on:
+            plan = Distinct(plan.columns, plan, on)
+        if len(cols) > len(outputs):
+            kept = tuple(cols[: len(outputs)])
+            plan = Project(kept, plan, kept)
+        return plan
+
+    def _columns(self, names: list[str], exprs: list[Bound]) -> list[Col]:
+        """Output columns: a plain column keeps its id unless it is already there."""
+        cols: list[Col] = []
+        seen: set[int] = set()
+        for name, expr in zip(names, exprs, strict=True):
+            if isinstance(expr, Col) and expr.id not in seen:
+                col = expr
+            else:
+                col = self.st.new_col(expr.type, name)
+            seen.add(col.id)
+            cols.append(col)
+        return cols
+
+    def _distinct_on(
+        self,
+        distinct_by: list[Bound],
+        exprs: list[Bound],
+        cols: list[Col],
+        keys: list[SortItem],
+    ) -> tuple[Bound, ...]:
+        on: list[Bound] = []
+        places = Places(exprs if distinct_by else ())
+        for expr in distinct_by:
+            at = places.get(expr)
+            if at is None:
+                at = len(exprs)
+                places.append(expr)
+                exprs.append(expr)
+                cols.append(expr if isinstance(expr, Col) else self.st.new_col(expr.type, "on"))
+            if cols[at] not in on:
+                on.append(cols[at])
+        leading = [k.expr for k in keys[: len(on)]]
+        if on and any(k not in on for k in leading):
+            raise sql_error(
+                "42P10",
+                "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
+                position=self.select.distinct_on[0].pos,
+            )
+        return tuple(on)
+
+
+def _volatile_outputs(cols: list[Col], exprs: list[Bound], compared: list[Bound]) -> set[int]:
+    """Places of the volatile ones that nothing is compared by: they are evaluated in the order of the result, so that
+    numbers drawn from a sequence follow it."""
+    return {
+        i for i, (c, e) in enumerate(zip(cols, exprs, strict=True)) if is_volatile(e) and c not in compared
+    }
+
+
+def _project_early(plan: Logical, cols: list[Col], exprs: list[Bound], late: set[int]) -> Logical:
+    """The other columns, and what the `late` ones need."""
+    made = {c: e for i, (c, e) in enumerate(zip(cols, exprs, strict=True)) if i not in late}
+    for i in late:
+        for col in columns_of(exprs[i]).values():
+            made.setdefault(col, col)
+    return Project(tuple(made), plan, tuple(made.values()))
+
+
+def expand_star(scope: Scope, star: ast.Star) -> list[tuple[str, Bound]]:
+    """The columns of `*` or `t.*`."""
+    if not star.qualifier:
+        if not scope.tables:
+            raise sql_error("42601", "SELECT * with no tables specified is not valid", position=star.pos)
+        return [(c.name, c.read()) for c in scope.columns if c.starred]
+    table = star.qualifier[-1]
+    if not scope.has_table(table):
+        raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=star.pos)
+    return [(c.name, c.read()) for c in scope.columns if c.table == table and c.listed]
+
+
+def output_name(node: ast.Expr) -> str:
+    """PostgreSQL's name for an unnamed output column."""
+    return _figured_name(node)[0] or "?column?"
+
+
+def _figured_name(node: ast.Expr) -> tuple[str, bool]:
+    """A name and whether it is a good one: a cast's or a CASE's name gives way to none of those, only to good ones."""
+    match node:
+        case ast.ColumnRef():
+            return node.parts[-1], True
+        case ast.FunctionCall():
+            return node.name[-1], True
+        case ast.SqlValueFunction():
+            return node.name, True
+        case ast.Cast():
+            inner, good = _figured_name(node.arg)
+            return (inner, True) if good else (node.type.name, False)
+        case ast.Case():
+            inner, good = _figured_name(node.otherwise) if node.otherwise is not None else ("", False)
+            return (inner, True) if good else ("case", False)
+        case ast.Collate():
+            return _figured_name(node.arg)
+        case ast.Binary(op="OVERLAPS"):
+            return "overlaps", True
+        case ast.Subscript() | ast.Slice():
+            return _figured_name(node.base)
+        case ast.Exists():
+            return "exists", True
+        case ast.ArrayExpr() | ast.ArraySubquery():
+            return "array", True
+        case ast.RowExpr():
+            return "row", True
+        case ast.FieldSelect():
+            return node.field, True
+        case ast.ScalarSubquery(query=ast.Query(body=ast.Select(targets=targets))) if targets:
+            return targets[0].alias or output_name(targets[0].expr), True
+    return "", False
+
+
+__all__ = ["Aggregate", "QueryBinder", "expand_star", "fns", "output_name", "transform", "type_display"]

@@ -1,0 +1,221 @@
+"""WITH RECURSIVE: a first query gives rows, a second one makes more of them, until it finds none.
+
+The second query reads, under the common table's own name, the rows that the last round has added.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import takewhile
+from typing import Protocol
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.coerce import common_type, type_display
+from txndb.sql.binder.cte_search_cycle import Trail
+from txndb.sql.binder.expressions import ExprBinder, start_of, target_places
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Col
+from txndb.sql.plan.logical import Aggregation, Join, Logical, Recursive, SetOp, WorkingRows
+from txndb.sql.types.core import TEXT, UNKNOWN, SqlType
+
+
+class Recursion(msgspec.Struct):
+    """A common table whose second query is being bound."""
+
+    table: ast.CommonTable
+    names: list[str]
+    columns: tuple[Col, ...]
+    number: int
+    parent: Scope | None
+    uses: set[int] = set()
+    """Where it is named; a common table within the second query is bound at each of its own uses."""
+    added: int = 0
+    """How many of the columns are those of SEARCH and CYCLE."""
+
+
+class QueryBinder(Protocol):
+    """What this needs of the query binder."""
+
+    st: Statement
+
+    def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
+        """One side of a set operation."""
+
+    def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
+        """With untyped constants read as these types."""
+
+    def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
+        """With the columns coerced."""
+
+    def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
+        """A binder of expressions."""
+
+
+def names_itself(table: ast.CommonTable) -> bool:
+    """Whether the common table's query reads the common table."""
+    return _place_of_name(table.query, table.name) > 0
+
+
+def _place_of_name(tree: object, name: str) -> int:
+    """Where it is first named, but for the places where a common table further in has the same name."""
+    if isinstance(tree, ast.TableRef):
+        return tree.pos if tree.name.parts == (name,) else 0
+    if isinstance(tree, ast.Query):
+        for at, inner in enumerate(tree.with_):
+            if inner.name == name:
+                return 0 if inner.recursive else _place_of_name(tree.with_[: at + 1], name)
+    parts = (
+        msgspec.structs.astuple(tree)
+        if isinstance(tree, ast.Node)
+        else tree
+        if isinstance(tree, tuple)
+        else ()
+    )
+    return min(filter(None, [_place_of_name(part, name) for part in parts]), default=0)
+
+
+def _place(tree: ast.Node, is_meant: Callable[[ast.Node], bool]) -> int:
+    """Where the first such node is written; 0: there is none."""
+    stack: list[object] = [tree]
+    found = 0
+    while stack:
+        node = stack.pop()
+        if isinstance(node, tuple):
+            stack.extend(node)
+        elif isinstance(node, ast.Node):
+            if is_meant(node) and not 0 < found < node.pos:
+                found = node.pos
+            stack.extend(getattr(node, field) for field in node.__struct_fields__)
+    return found
+
+
+def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
+    """The two queries; an error where the common table has another form."""
+    body = query.body
+    while isinstance(body, ast.Query) and not (body.order_by or body.limit or body.offset or body.with_):
+        body = body.body
+    if isinstance(body, ast.SetOperation) and (place := _place_of_name(body.left, table.name)):
+        message = f'recursive reference to query "{table.name}" must not appear within its non-recursive term'
+        raise sql_error("42P19", message, position=place)
+    if not isinstance(body, ast.SetOperation) or body.op != "UNION":
+        raise sql_error(
+            "42P19",
+            f'recursive query "{table.name}" does not have the form '
+            "non-recursive-term UNION [ALL] recursive-term",
+            position=table.pos,
+        )
+    for given, clause in (
+        (query.order_by, "ORDER BY"),
+        (query.offset, "OFFSET"),
+        (query.limit, "LIMIT"),
+        (query.locking, "FOR UPDATE/SHARE"),
+    ):
+        if given:
+            first = given[0] if isinstance(given, tuple) else given
+            place = start_of(first.expr) if isinstance(first, ast.SortKey) else first.pos
+            raise FeatureNotSupportedError(
+                f"{clause} in a recursive query is not implemented", position=place
+            )
+    if place := _place_of_name(query.with_, table.name):
+        message = f'recursive reference to query "{table.name}" must not appear within a subquery'
+        raise sql_error("42P19", message, position=place)
+    return body
+
+
+def bind_recursive(binder: QueryBinder, table: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
+    """The plan of a common table that reads itself, and its columns' names."""
+    st, query = binder.st, table.query
+    assert isinstance(query, ast.Query)
+    body = _union_of(table, query)
+    depth = len(st.ctes)
+    st.define(query.with_, scope)
+    try:
+        return _rounds(binder, table, body, scope)
+    finally:
+        del st.ctes[depth:]
+
+
+def _rounds(
+    binder: QueryBinder, table: ast.CommonTable, body: ast.SetOperation, scope: Scope
+) -> tuple[Logical, list[str]]:
+    st = binder.st
+    base, names = binder.bind_operand(body.left, scope)
+    base = binder.settle_unknown(base, [TEXT if c.type.oid == UNKNOWN.oid else c.type for c in base.columns])
+    if len(table.columns) > len(names):
+        return base, names  # which the caller refuses
+    names = [*table.columns, *names[len(table.columns) :]]
+    trail, second = Trail(binder.exprs(Scope(), "CYCLE"), table, names), body.right
+    if trail.names:
+        base, names, second = trail.extended(base), [*names, *trail.names], trail.passing_on(second)
+    columns = tuple(st.new_col(c.type, name) for c, name in zip(base.columns, names, strict=False))
+    recursion = Recursion(table, names, columns, len(st.recursions) + st.recursions_done, scope.parent)
+    recursion.added = len(trail.names)
+    st.recursions.append(recursion)
+    try:
+        step, _ = binder.bind_operand(second, scope)
+    finally:
+        st.recursions.pop()
+        st.recursions_done += 1
+    if len(step.columns) != len(columns):
+        place = target_places(body.right, 1)[0]
+        raise sql_error("42601", "each UNION query must have the same number of columns", position=place)
+    _check(step, recursion, body.right)
+    types = [c.type for c in columns]
+    step = binder.settle_unknown(step, types)
+    places = target_places(body.left, len(types))
+    for number, (own, made) in enumerate(zip(types, step.columns, strict=True), 1):
+        overall = common_type([own, made.type], "UNION")
+        if overall != own:
+            raise sql_error(
+                "42804",
+                f'recursive query "{table.name}" column {number} has type {type_display(own)} in non-recursive '
+                f"term but type {type_display(overall)} overall",
+                hint="Cast the output of the non-recursive term to the correct type.",
+                position=places[number - 1],
+            )
+    step = binder.retype(step, types)
+    return Recursive(
+        columns, base, trail.extended(step) if trail.names else step, recursion.number, body.all
+    ), names
+
+
+def reference(st: Statement, recursion: Recursion, scope: Scope, position: int) -> tuple[Logical, list[str]]:
+    """The common table's name in its own second query."""
+    name = recursion.table.name
+    recursion.uses.add(position)
+    if len(recursion.uses) > 1:
+        message = f'recursive reference to query "{name}" must not appear more than once'
+        raise sql_error("42P19", message, position=position)
+    if any(
+        inner.host
+        for inner in takewhile(lambda inner: inner.parent is not recursion.parent, scope.outwards())
+    ):
+        message = f'recursive reference to query "{name}" must not appear within a subquery'
+        raise sql_error("42P19", message, position=position)
+    columns = tuple(st.new_col(c.type, c.name) for c in recursion.columns)
+    return WorkingRows(columns, recursion.number), recursion.names
+
+
+def _check(plan: Logical, recursion: Recursion, body: ast.QueryBody) -> bool:
+    """Whether the working rows are read below; 42P19 where that has no meaning."""
+    if isinstance(plan, WorkingRows):
+        return plan.number == recursion.number
+    found = [_check(child, recursion, body) for child in plan.inputs()]
+    what = ""
+    if isinstance(plan, Aggregation) and any(found):
+        message = "aggregate functions are not allowed in a recursive query's recursive term"
+        place = _place(body, lambda n: isinstance(n, ast.FunctionCall) and fns.is_aggregate(n.name[-1]))
+        raise sql_error("42P19", message, position=place)
+    if isinstance(plan, Join):
+        padded = {"LEFT": found[1], "RIGHT": found[0], "FULL": any(found), "INNER": False}
+        what = "an outer join" if padded[plan.kind] else ""
+    elif isinstance(plan, SetOp) and plan.op != "UNION" and (found[1] if plan.op == "EXCEPT" else plan.all):
+        what = plan.op if any(found) else ""
+    if what:
+        message = f'recursive reference to query "{recursion.table.name}" must not appear within {what}'
+        raise sql_error("42P19", message, position=_place_of_name(body, recursion.table.name))
+    return any(found)

@@ -1,0 +1,119 @@
+"""A row against a subquery of several columns: `(a, b) IN (…)`, `(a, b) < ALL (…)`, `(a, b) = (SELECT …)`.
+
+The subquery's rows travel as tuples in one column. IN hashes them; the other comparisons go through all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Any, Protocol
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.coerce import unify
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, MemberSet, Not
+from txndb.sql.plan.logical import ApplyKind, Logical, Project
+from txndb.sql.types.core import BOOL, SqlType, row_type
+from txndb.sql.types.ordering import group_key
+
+Compare = Callable[[Any, Any], Any]
+
+
+class Binder(Protocol):
+    """What this needs of a binder of expressions."""
+
+    st: Statement
+
+    def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
+        """A subquery's plan and scope."""
+
+    def apply(self, plan: Logical, inner: Scope, kind: ApplyKind, type_: SqlType) -> Col:
+        """The column that will hold its result."""
+
+
+class RowQuery:
+    """A subquery, and the values that its columns are compared with."""
+
+    def __init__(self, exprs: Binder, values: Sequence[Bound], query: ast.Query, position: int) -> None:
+        self._exprs = exprs
+        self._plan, self._inner = exprs.inner_query(query)
+        if len(values) != len(self._plan.columns):
+            how = "many" if len(values) < len(self._plan.columns) else "few"
+            raise sql_error("42601", f"subquery has too {how} columns", position=position)
+        self._pairs = list(zip(values, self._plan.columns, strict=True))
+
+    def _rows(self, kind: ApplyKind, fields: Sequence[Bound]) -> Col:
+        row = _row(fields)
+        plan = Project((self._exprs.st.new_col(row.type, "row"),), self._plan, (row,))
+        return self._exprs.apply(plan, self._inner, kind, row.type)
+
+    def single(self) -> list[tuple[Bound, Bound]]:
+        """Each value with that of the only row, or NULL."""
+        row = self._rows("scalar", self._plan.columns)
+        return [
+            (value, Call(column.type, f"column {at}", (row,), itemgetter(at)))
+            for at, (value, column) in enumerate(self._pairs)
+        ]
+
+    def quantified(self, op: str, *, every: bool) -> Bound:
+        """`op ANY`, or `op ALL`."""
+        st = self._exprs.st
+        if op in ("=", "<>"):
+            pairs = [
+                unify(st, list(fns.make_operator(st, "=", *pair).children()), "IN") for pair in self._pairs
+            ]
+            if every == (op == "<>"):
+                values, fields = zip(*([_key(side) for side in pair] for pair in pairs), strict=True)
+                found = Call(BOOL, "has row", (self._rows("set", fields), _row(values)), MemberSet.test_row)
+                return Not(BOOL, found) if every else found
+        elif op not in ("<", "<=", ">", ">="):
+            raise FeatureNotSupportedError(
+                f"could not determine interpretation of row comparison operator {op}"
+            )
+        calls = [_operator(st, op, pair) for pair in self._pairs]
+        tests = [
+            (fns.plain_callable(_operator(st, "=", call.args)), fns.plain_callable(call)) for call in calls
+        ]
+        args = (_row([call.args[0] for call in calls]), self._rows("list", [call.args[1] for call in calls]))
+        return Call(BOOL, f"{op} {'ALL' if every else 'ANY'}", args, partial(_quantify, op, tests, every))
+
+
+def _operator(st: Statement, op: str, pair: Sequence[Bound]) -> Call:
+    call = fns.without_time_zone(st, fns.make_operator(st, op, *pair))
+    assert isinstance(call, Call)
+    return call
+
+
+def _row(fields: Sequence[Bound]) -> Bound:
+    return MakeArray(row_type((field.type, f"f{at}") for at, field in enumerate(fields, 1)), tuple(fields))
+
+
+def _key(value: Bound) -> Bound:
+    key = group_key(value.type)
+    return value if key is None else Call(value.type, f"key {value.type.oid}", (value,), key)
+
+
+def _quantify(op: str, tests: list[tuple[Compare, Compare]], every: bool, row: Any, rows: Any) -> bool | None:
+    outcome: bool | None = every
+    for other in rows:
+        found = _compare(op, tests, row, other)
+        if found is None:
+            outcome = None
+        elif found != every:
+            return found
+    return outcome
+
+
+def _compare(op: str, tests: list[tuple[Compare, Compare]], left: Any, right: Any) -> bool | None:
+    """The first pair that differs decides. A NULL before it leaves the order unknown, but not the equality."""
+    unknown = False
+    for (equal, test), a, b in zip(tests, left, right, strict=True):
+        if a is None or b is None:
+            unknown = True
+        elif not equal(a, b):
+            return None if unknown and op not in ("=", "<>") else bool(test(a, b))
+    return None if unknown else "=" in op

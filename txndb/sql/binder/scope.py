@@ -1,0 +1,355 @@
+"""Names in scope while binding, and what all binders of one statement share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, cast
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.privileges import Demand, Demands
+from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.acl.lists import CREATE, SELECT
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.rowtypes import schemas_for
+from txndb.sql.catalog.snapshot import Catalog, Relation
+from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas, VirtualTable
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import OUTER_PARAM, Bound, Col, Param
+from txndb.sql.plan.logical import Logical
+from txndb.sql.types.core import UNKNOWN, SqlType
+
+
+class ScopeColumn(msgspec.Struct):
+    """One name in a scope. A column merged by USING is also there under its tables' names, not unqualified."""
+
+    name: str
+    table: str
+    col: Bound
+    unqualified: bool = True
+    starred: bool = True
+    relation_id: int = 0
+    """The table or view that has it under this very name."""
+    listed: bool = True
+    """Whether it is one of `table.*`."""
+    source: tuple[Demand, int] | None = None
+    """Its relation, and its position there."""
+
+    def read(self) -> Bound:
+        """Its value, for which the statement needs a right."""
+        if self.source is not None:
+            self.source[0].add(SELECT, self.source[1:])
+        return self.col
+
+
+class Common(msgspec.Struct):
+    """A common table that can be named."""
+
+    table: ast.CommonTable
+    level: int
+    """What it may see lies below."""
+    scope: Scope
+    """Of the query that it belongs to: what lies around that, it may read."""
+
+
+class Change(msgspec.Struct):
+    """A common table that changes data: it runs once, and its rows are kept by number."""
+
+    table: ast.CommonTable
+    number: int
+    plan: Any
+
+
+class Statement:
+    """Shared by all binders of one statement: the catalogue, parameters and counters."""
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        info: SessionInfo,
+        virtual: VirtualSchemas,
+        param_types: list[SqlType | None],
+        context: Any,
+    ) -> None:
+        self.catalog = catalog
+        self.info = info
+        self.virtual = virtual
+        self.demands = Demands(info.authority(catalog))
+        self.param_types = param_types
+        self.context = context
+        """The EvalContext for reading literals whose text depends on the session (time zone, names)."""
+        self.moments: dict[int, str] | None = None
+        """While a kept expression is defined: by its position, what each literal of a date or time means here."""
+        self.absent_params = 0
+        """`$1` to this one are not given (the simple protocol has no parameters; lifted literals come after)."""
+        self.all_typed = False
+        """Whether a parameter whose type nothing determines is an error (42P18)."""
+        self.outer_count = self._columns = 0
+        self.ctes: list[dict[str, Common]] = []
+        self.unnamed: dict[ast.CommonTable, tuple[Common, list[dict[str, Common]]]] = {}
+        """Common tables that nothing named so far, with what each may see."""
+        self.relations: dict[int, None] = {}
+        """What of the catalogue is read, by id."""
+        self.mentions: list[tuple[int, ast.Node]] | None = None
+        """While a kept text is looked through: the id of each object that it names, and the name. Under id 0
+        what it means without naming it: the columns of a NATURAL JOIN, columns that are meant by their place (as an
+        `ast.Alias`), and the types of constants."""
+        self.variables: Any = None
+        """In a function: what names mean beside columns (`variables.Variables`)."""
+        self.calls = False
+        """Whether an expression waits in its midst: for a user's function, or a subquery (`sql.bridge`)."""
+        self.may_fail: set[int] = set()
+        """Columns of subqueries whose errors are raised only where they are read (`subqueries.where_reached`)."""
+        self.has_effects = self.may_write = False
+        """Whether it calls a volatile built-in function such as nextval(), and whether a user's volatile one."""
+        self.stars: dict[int, str] | None = None
+        """While a view is defined: by its position, what each star, date and time stands for."""
+        self.is_top = True
+        """Whether the WITH that is bound next is the statement's own."""
+        self.changes: list[Change] = []
+        """The data changes of its WITH that were planned."""
+        self.plan_change: Any = None
+        """The planner, for those."""
+        self.being_bound: list[ast.CommonTable] = []
+        self.recursions: list[Any] = []
+        """Common tables that read themselves, while their second query is bound (`recursion.Recursion`)."""
+        self.recursions_done = 0
+        self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
+        """Volatile common tables that were bound; their place is their number."""
+        self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
+        self.origins: dict[int, tuple[int, int]] = {}
+        """Column id -> (table id, column number from 1), for result descriptions."""
+        self.domains: dict[int, int] = {}
+        """Column id -> the domain of its values, or of their elements; 0 for none."""
+        self.system_scans: list[tuple[VirtualTable, frozenset[int]]] = []
+        """Each scan of a virtual table, with its column ids."""
+
+    def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
+        """A column id nobody uses yet."""
+        self._columns += 1
+        return Col(type_, self._columns, name, nullable)
+
+    @property
+    def next_column_id(self) -> int:
+        """The id that `new_col` gives out next."""
+        return self._columns + 1
+
+    def names(self, object_id: int, name: ast.Node) -> None:
+        """Note that the statement names a relation, function or type."""
+        self.relations[object_id] = None
+        if self.mentions is not None and name.pos:
+            self.mentions.append((object_id, name))
+
+    def schemas_of(self, parts: Sequence[str], position: int) -> tuple[str, ...]:
+        """Where a function or type is looked for. A kept expression, which has no positions, names every schema but
+        public, and so means the same to all sessions."""
+        if position and self.demands.kept_uses is None:
+            return self.info.schemas_to_search(self.catalog, parts[-2] if len(parts) > 1 else None, position)
+        path = schemas_for(self.info, parts)
+        return path if position or len(parts) > 1 else ("public", *path)
+
+    def new_outer(self) -> int:
+        """A parameter for a column of an enclosing query."""
+        self.outer_count += 1
+        return OUTER_PARAM + self.outer_count - 1
+
+    def param(self, index: int, position: int = 0) -> Param:
+        """The client's parameter `$index` (from 1); 42P02 where the client gives none."""
+        if (
+            index < 1
+            or index <= self.absent_params
+            or (self.variables is not None and index > self.variables.numbered)
+        ):
+            raise sql_error("42P02", f"there is no parameter ${index}", position=position)
+        while len(self.param_types) < index:
+            self.param_types.append(None)
+        return Param(self.param_types[index - 1] or UNKNOWN, index - 1)
+
+    def define(self, tables: tuple[ast.CommonTable, ...], scope: Scope) -> None:
+        """The common tables of the WITH of a query with this scope."""
+        names: set[str] = set()
+        for table in tables:
+            if isinstance(cast(ast.Statement, table.query), ast.Merge):
+                raise FeatureNotSupportedError("MERGE not supported in WITH query", position=table.pos)
+            if table.name in names:
+                raise sql_error(
+                    "42712", f'WITH query name "{table.name}" specified more than once', position=table.pos
+                )
+            names.add(table.name)
+            if not isinstance(table.query, ast.Query) and (scope.parent is not None or not self.is_top):
+                message = "WITH clause containing a data-modifying statement must be at the top level"
+                raise sql_error("0A000", message, position=table.pos)
+        before = len(self.ctes)
+        frames = [
+            {table.name: Common(table, before + (len(tables) if table.recursive else at), scope)}
+            for at, table in enumerate(tables)
+        ]
+        self.ctes += frames
+        visible = list(self.ctes) if tables else []
+        for table, frame in zip(tables if self.demands.kept_uses is None else (), frames, strict=False):
+            yield_point(10)
+            self.unnamed[table] = frame[table.name], visible
+        self.is_top = False
+
+    def find_cte(self, name: str) -> Common | None:
+        """The innermost common table of that name."""
+        yield_point(len(self.ctes) // 64)
+        for frame in reversed(self.ctes):
+            if name in frame:
+                self.unnamed.pop(frame[name].table, None)
+                return frame[name]
+        return None
+
+    def find_relation(self, name: ast.Name) -> Relation | VirtualTable:
+        """Whatever has rows, by name and search path; pg_catalog is searched first."""
+        if name.database is not None and name.database != self.info.database:
+            raise sql_error(
+                "0A000", f'cross-database references are not implemented: "{name}"', position=name.pos
+            )
+        for schema in self._schemas(name):
+            virtual = self.virtual.find(schema, name.name)
+            if virtual is not None:
+                return virtual
+            found = self.catalog.schema(schema, self.info.database_id)
+            if found is None:
+                continue
+            relation = self.catalog.relation(self.info.database_id, name.name, found.id)
+            if relation is not None:
+                self.names(relation.id, name)
+                return relation
+        raise sql_error("42P01", f'relation "{name}" does not exist', position=name.pos)
+
+    def find_table(self, name: ast.Name) -> TableDesc:
+        """A stored table; 42501 for one of the system's."""
+        found = self.find_relation(name)
+        if isinstance(found, VirtualTable):
+            raise sql_error(
+                "42501", f'permission denied: "{found.name}" is a system catalog', position=name.pos
+            )
+        if isinstance(found, ViewDesc):
+            raise sql_error("42809", f'"{found.name}" is not a table', position=name.pos)
+        if isinstance(found, SequenceDesc):
+            raise sql_error("42809", f'cannot change sequence "{found.name}"')
+        if found.query:
+            raise sql_error("42809", f'cannot change materialized view "{found.name}"')
+        return found
+
+    def has_schema(self, name: str) -> bool:
+        """Whether there is one of that name."""
+        system = name in ("pg_catalog", "information_schema", "pg_temp")
+        return system or self.catalog.schema(name, self.info.database_id) is not None
+
+    def _schemas(self, name: ast.Name) -> tuple[str, ...]:
+        uses, here = self.demands.kept_uses, self.info.database_id
+        if uses is None:
+            path = self.info.schemas_to_search(self.catalog, name.schema, name.pos)
+            filled = self.catalog.descriptors.get(self.demands.filled)
+            if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # its query means a namesake
+                path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
+        else:
+            path = schemas_for(self.info, name.parts)
+            for one in path:  # nobody puts a relation of his own in the place of the one that was meant
+                schema = self.catalog.schema(one, here)
+                if (
+                    schema
+                    and (found := self.catalog.relation(here, name.name, schema.id))
+                    and found.id in uses
+                ):
+                    path = (one,)
+                    break
+        return path if name.schema is not None else ("pg_catalog", *path)
+
+
+def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
+    """The schema in which an object of that name is created; 42501 without the right to."""
+    path = [schema for schema in info.path_to_keep(statement_catalog) if schema != info.temporary]
+    if name.schema is None and not path and set(info.search_path) - {info.temporary}:
+        raise sql_error("3F000", "no schema has been selected to create in", position=name.pos)
+    schema = name.schema or (path[0] if path else "public")
+    found = statement_catalog.schema(schema, info.database_id)
+    if found is None:
+        if schema in ("pg_catalog", "information_schema"):
+            raise sql_error("42501", f'permission denied to create "{name}"', position=name.pos)
+        raise sql_error("3F000", f'schema "{schema}" does not exist', position=name.pos)
+    if schema != info.temporary and not info.authority(statement_catalog).has(found, CREATE):
+        raise sql_error("42501", f"permission denied for schema {schema}", position=name.pos)
+    return found.id
+
+
+class Scope:
+    """The columns of a FROM clause; `parent` is the enclosing query's scope."""
+
+    def __init__(self, parent: Scope | None = None, host: Any = None) -> None:
+        self.parent = parent
+        self.host = host
+        """Of a subquery in an expression: the binder of that."""
+        self.forbidden = False
+        """Its names are seen and may not be used: the left side of a RIGHT or FULL JOIN, from the right one."""
+        self.schemas: dict[str, str] = {}
+        """By table of FROM: the schema that may qualify it, "" for one with an alias."""
+        self.columns: list[ScopeColumn] = []
+        self.tables: list[str] = []
+        self.plans: dict[str, Logical] = {}
+        """By table of FROM: its rows."""
+        self.marks: dict[str, Col] = {}
+        """By table: a column of it that is never NULL, and has no name."""
+        self.outer: dict[int, tuple[Col, int]] = {}
+        """Columns of the parent that this query reads: column id -> (column, parameter)."""
+
+    def beside(self) -> Scope:
+        """Another scope of the same query: what it reads of the parent, the query reads."""
+        made = Scope(self.parent, self.host)
+        made.outer = self.outer
+        return made
+
+    def outwards(self) -> Iterator[Scope]:
+        """Itself and the enclosing ones."""
+        scope: Scope | None = self
+        while scope is not None:
+            yield scope
+            scope = scope.parent
+
+    def handed_down(self, st: Statement, column: Col) -> Param:
+        """A column of the parent as this query reads it."""
+        if column.id not in self.outer:
+            self.outer[column.id] = column, st.new_outer()
+        return Param(column.type, self.outer[column.id][1])
+
+    def add_table(self, alias: str, names: list[str], cols: Sequence[Bound], *, position: int = 0) -> None:
+        """A FROM item under one alias."""
+        if alias and alias in self.tables:
+            raise sql_error("42712", f'table name "{alias}" specified more than once')
+        self.tables.append(alias)
+        for name, col in zip(names, cols, strict=True):
+            self.columns.append(ScopeColumn(name, alias, col))
+
+    def read_from(self, demand: Demand) -> None:
+        """The columns that were added last are those of a relation."""
+        shown = [column for column in getattr(demand.relation, "columns", ()) if not column.hidden]
+        for named, column in zip(reversed(self.columns), reversed(shown), strict=False):
+            named.source = demand, column.position
+
+    def merge(self, other: Scope, *, position: int = 0) -> None:
+        """The columns of another FROM item beside these."""
+        for table in other.tables:
+            if table and table in self.tables:
+                raise sql_error("42712", f'table name "{table}" specified more than once')
+        self.tables += other.tables
+        self.plans |= other.plans
+        self.marks |= other.marks
+        self.schemas |= other.schemas
+        self.columns += other.columns
+
+    def lookup(self, parts: tuple[str, ...]) -> list[ScopeColumn]:
+        """The columns of this scope that the name means."""
+        if len(parts) == 1:
+            return [c for c in self.columns if c.name == parts[0] and c.unqualified]
+        table, name = parts[-2], parts[-1]
+        if len(parts) > 4 or (len(parts) > 2 and self.schemas.get(table, parts[-3]) != parts[-3]):
+            return []
+        return [c for c in self.columns if c.name == name and c.table == table]
+
+    def has_table(self, alias: str) -> bool:
+        """Whether a FROM item has that alias."""
+        return alias in self.tables

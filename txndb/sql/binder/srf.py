@@ -1,0 +1,114 @@
+"""Set-returning functions in target lists, GROUP BY and ORDER BY.
+
+`SELECT a, unnest(b) FROM t` gives one row for each of the function's rows, none if it has none. Several advance
+together, the shorter padded with NULL; one that is an argument of another goes before it. They run after grouping and
+window functions, those of GROUP BY before it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError
+from txndb.sql.binder.scope import Statement
+from txndb.sql.plan.expr import (
+    Bound,
+    Case,
+    Coalesce,
+    Col,
+    MakeArray,
+    Param,
+    SetCall,
+    is_volatile,
+    transform,
+    walk,
+)
+from txndb.sql.plan.logical import Apply, FunctionScan, Join, Logical, ValuesRows
+from txndb.sql.types.core import SqlType, row_type
+
+Results = Sequence[tuple[SqlType, str]]
+
+
+def call_of(maker: str, args: tuple[Bound, ...], results: Results, position: int) -> SetCall:
+    """A call as a value: that of its only column, or a row of all."""
+    type_ = results[0][0] if len(results) == 1 else row_type(results)
+    return SetCall(type_, maker, args, tuple(results), position)
+
+
+def contains_set(expr: Bound) -> bool:
+    """Whether a set-returning function is inside."""
+    return any(isinstance(node, SetCall) for node in walk(expr))
+
+
+def add_sets(st: Statement, plan: Logical, exprs: list[Bound]) -> tuple[Logical, list[Bound]]:
+    """Operators for the set-returning functions in `exprs`, and `exprs` over their columns."""
+    while any(map(contains_set, exprs)):
+        calls = _innermost(exprs)
+        plan, made = _advanced(st, plan, calls)
+
+        def replace(node: Bound, calls: list[SetCall] = calls, made: list[Bound] = made) -> Bound | None:
+            return made[calls.index(node)] if isinstance(node, SetCall) and node in calls else None
+
+        rebuilt = {
+            id(expr): transform(expr, replace) for expr in exprs
+        }  # an output that is sorted by stays one
+        exprs = [rebuilt[id(expr)] for expr in exprs]
+    return plan, exprs
+
+
+def _innermost(exprs: list[Bound]) -> list[SetCall]:
+    calls: list[SetCall] = []
+    for expr in exprs:
+        for node in walk(expr):
+            if isinstance(node, Case | Coalesce) and any(map(contains_set, node.children())):
+                _refuse("CASE" if isinstance(node, Case) else "COALESCE", node)
+            inner = isinstance(node, SetCall) and not any(map(contains_set, node.args))
+            if inner and (node not in calls or is_volatile(node)):
+                assert isinstance(node, SetCall)
+                calls.append(node)
+    return calls
+
+
+def _refuse(where: str, expr: Bound) -> None:
+    (found, *_) = (node for node in walk(expr) if isinstance(node, SetCall))
+    raise FeatureNotSupportedError(
+        f"set-returning functions are not allowed in {where}",
+        hint="You might be able to move the set-returning function into a LATERAL FROM item.",
+        position=found.position,
+    )
+
+
+def _advanced(st: Statement, plan: Logical, calls: list[SetCall]) -> tuple[Logical, list[Bound]]:
+    """`plan` with the rows of these functions beside each of its rows, and what each call is there."""
+    args = tuple(arg for call in calls for arg in call.args)
+    columns = [[st.new_col(type_, name) for type_, name in call.results] for call in calls]
+    lockstep = tuple((call.maker, len(call.args), len(call.results)) for call in calls)
+    all_columns = tuple(column for some in columns for column in some)
+    scan = FunctionScan(all_columns, calls[0].maker, args, lockstep=lockstep if len(calls) > 1 else ())
+    values: list[Bound] = []
+    for call, some in zip(calls, columns, strict=True):
+        names = tuple(name for _, name in call.results)
+        values.append(some[0] if len(some) == 1 else MakeArray(call.type, tuple(some), names))
+    return beside(st, plan, scan), values
+
+
+def beside(st: Statement, plan: Logical, scan: FunctionScan) -> Logical:
+    """The rows of functions beside each row of `plan`, whose columns their arguments may use."""
+    outer: dict[int, tuple[Col, int]] = {}
+
+    def handed_down(node: Bound) -> Bound | None:
+        if not isinstance(node, Col):
+            return None
+        if node.id not in outer:
+            outer[node.id] = node, st.new_outer()
+        return Param(node.type, outer[node.id][1])
+
+    scan = msgspec.structs.replace(scan, args=tuple(transform(arg, handed_down) for arg in scan.args))
+    width = (*plan.columns, *scan.columns)
+    if outer:
+        return Apply(width, plan, scan, "lateral", tuple(outer.values()))
+    if isinstance(plan, ValuesRows) and plan.rows == ((),):
+        return scan  # a SELECT without FROM
+    return Join(width, "INNER", plan, scan, ())

@@ -1,0 +1,169 @@
+"""Subqueries where a column of an `Apply` below the expression does not do: in branches that may not be taken, in
+values that are needed before any row, and with aggregates that belong to the query around them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.binder.inline_subqueries import inlined
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Call, Col, Failure, Param, columns_of, transform
+from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, ValuesRows, is_volatile_plan
+
+CHAIN_MAX: Final = 128
+GROUP_MAX: Final = 40
+
+Subquery = tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
+"""The column for its value, its plan, its kind, and the outer columns that it reads with their parameters."""
+
+
+class Binder(Protocol):
+    """What this needs of a binder of expressions."""
+
+    st: Statement
+    scope: Scope
+    applies: list[Subquery]
+
+    def bind(self, node: ast.Expr) -> Bound:
+        """Bind one expression."""
+
+    def take_applies(self, plan: Logical) -> Logical:
+        """Put the subqueries met so far over `plan`."""
+
+
+def columns_read(exprs: Binder, expr: Bound) -> list[Col]:
+    """The columns of the own query that an expression reads, through its subqueries too."""
+    reads = {made: [column for column, _ in outer] for made, _, _, outer in exprs.applies}
+    return [read for column in columns_of(expr).values() for read in reads.get(column, [column])]
+
+
+def with_applies(st: Statement, plan: Logical, applies: Sequence[Subquery]) -> Logical:
+    """Put an `Apply` for each subquery over the plan.
+
+    Every step of planning recurses over the plan, so a chain of a thousand would exhaust the stack. Beyond the first
+    `CHAIN_MAX`, subqueries are therefore grouped: `t, LATERAL (SELECT (q1), (q2), …)`. A group sets the parameters of
+    all its members. Uncorrelated subqueries have groups of their own, so that they still run once.
+    """
+    for col, subplan, kind, outer in applies[:CHAIN_MAX]:
+        may_fail = col is not None and col.id in st.may_fail
+        param = st.new_outer() if kind == "scalar" and not outer and not may_fail else None
+        made = subplan.columns if col is None else (col,)
+        plan = Apply((*plan.columns, *made), plan, subplan, kind, outer, param, may_fail=may_fail)
+    for group in _groups(applies[CHAIN_MAX:]):
+        row = with_applies(st, ValuesRows((), ((),)), [(col, sub, kind, ()) for col, sub, kind, _ in group])
+        outer = tuple(pair for *_, pairs in group for pair in pairs)
+        plan = Apply((*plan.columns, *row.columns), plan, row, "lateral", outer)
+    return plan
+
+
+def _groups(applies: Sequence[Subquery]) -> list[list[Subquery]]:
+    """Divide subqueries into groups. A subquery that reads the value of another comes in a later group."""
+    uncorrelated = [one for one in applies if not one[3]]
+    groups = [uncorrelated[at : at + GROUP_MAX] for at in range(0, len(uncorrelated), GROUP_MAX)]
+    group: list[Subquery] = []
+    for one in applies:
+        if not one[3]:
+            continue
+        if len(group) in (0, GROUP_MAX) or any(read == col for read, _ in one[3] for col, *_ in group):
+            groups.append(group := [])
+        group.append(one)
+    return groups
+
+
+# --- branches
+
+
+def where_reached(exprs: Binder, expr: Bound, first: int) -> Bound:
+    """The expression, whose subqueries (`applies` from `first` on) have no effect where their value is not asked for.
+
+    They keep their plans, which answer for many rows at once: an error is their value, and is raised where that is
+    read. Volatile ones run in place."""
+    if any(is_volatile_plan(plan) for _, plan, _, _ in exprs.applies[first:]):
+        return inlined(exprs.st, exprs.applies, expr, first)
+    made = {column.id for column, *_ in exprs.applies[first:] if column is not None} - exprs.st.may_fail
+    exprs.st.may_fail |= made
+    return (
+        transform(expr, lambda e: reached(e) if isinstance(e, Col) and e.id in made else None)
+        if made
+        else expr
+    )
+
+
+def reached(column: Col) -> Bound:
+    """The value of a subquery that may be an error."""
+    return Call(column.type, "reached", (column,), _raise_if_failed)
+
+
+def _raise_if_failed(value: Any) -> Any:
+    if isinstance(value, Failure):
+        raise sql_error(value.code, value.message, detail=value.detail, hint=value.hint)
+    return value
+
+
+# --- before any row
+
+
+class Beforehand:
+    """Values that are computed once, before a plan that has them as parameters runs."""
+
+    def __init__(self) -> None:
+        self._values: list[tuple[Col, Logical, int]] = []
+
+    def value(self, exprs: Binder, expr: Bound) -> Param:
+        """What stands for the expression, which reads no column but those of the binder's subqueries."""
+        st = exprs.st
+        plan = Project((st.new_col(expr.type, "value"),), exprs.take_applies(ValuesRows((), ((),))), (expr,))
+        param = Param(expr.type, st.new_outer())
+        self._values.append((st.new_col(expr.type, "value"), plan, param.index))
+        return param
+
+    def around(self, plan: Logical) -> Logical:
+        """The plan, with a further column for each value."""
+        for column, subplan, param in self._values:
+            plan = Apply((*plan.columns, column), plan, subplan, "scalar", (), param, first=True)
+        return plan
+
+
+# --- aggregates of an enclosing query
+
+
+def outer_aggregate(scope: Scope, node: ast.FunctionCall, new_binder: Callable[[], Binder]) -> Param | None:
+    """An aggregate belongs to the innermost query whose columns it reads. If that is an enclosing one, it is computed
+    there, and is a parameter here."""
+    if scope.parent is None or (node.star and node.filter is None):
+        return None
+    probe = new_binder()
+    parts = [*(() if node.within else node.args), *(key.expr for key in (*node.within, *node.order_by))]
+    below = _innermost_read(probe, [*parts, node.filter] if node.filter is not None else parts)
+    if below is None:
+        return None
+    if below.host is None:
+        message = "aggregate functions are not allowed in FROM clause of their own query level"
+        raise sql_error("42803", message, position=node.pos)
+    value = below.host.bind(node)
+    column = probe.st.new_col(value.type, node.name[-1])
+    below.host.for_subqueries[column] = value
+    below.host.positions[column.id] = node.pos
+    return below.handed_down(probe.st, column)
+
+
+def _innermost_read(probe: Binder, parts: list[ast.Expr]) -> Scope | None:
+    """The scope whose parent has the innermost of the columns; None if that is the own one, or there are none. The
+    scopes are left as they were."""
+    scopes = list(probe.scope.outwards())
+    saved = [dict(scope.outer) for scope in scopes]
+    for scope in scopes:
+        scope.outer.clear()
+    try:
+        if any(columns_read(probe, probe.bind(part)) for part in parts):
+            return None
+        return next((scope for scope in scopes if scope.outer), None)
+    except SqlError:
+        return None  # binding the aggregate says it in its own words
+    finally:
+        for scope, outer in zip(scopes, saved, strict=True):
+            scope.outer.clear()
+            scope.outer.update(outer)

@@ -1,0 +1,183 @@
+"""`base[i]`, `base[l:u]` and assignment to them, of arrays and JSONB.
+
+Several pairs of brackets are one access: `a[1][2]` is an element of an array of two dimensions, `a[1]` of the same
+array is NULL, and beside a slice every single subscript `n` means `1:n`. Parentheses end an access: `(a[2:3])[1]` is
+an element of the slice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Protocol
+
+from txndb.errors import sql_error
+from txndb.sql.binder.coerce import coerce, type_display
+from txndb.sql.binder.fields import field_at, place_of_field, with_field
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.rowtypes import fields_of
+from txndb.sql.functions import arrays
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Call, Const, Subscript
+from txndb.sql.types.core import INT4, NAME, TEXT, SqlType, element_of, type_by_oid
+from txndb.sql.types.json import access
+from txndb.sql.types.nested.records import class_of
+
+JSONB = type_by_oid(3802)
+
+
+class ExprBinder(Protocol):
+    """What this needs of the binder of expressions."""
+
+    st: Statement
+
+    def bind(self, node: ast.Expr) -> Bound:
+        """Bind one expression."""
+
+    def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Bound:
+        """Bind and coerce."""
+
+
+Place = ast.Subscript | ast.Slice
+
+
+def _places(node: ast.Expr) -> tuple[ast.Expr, list[Place]]:
+    """What is accessed, and the pairs of brackets from left to right."""
+    found: list[Place] = []
+    while isinstance(node, ast.Subscript | ast.Slice) and not (found and node.enclosed):
+        found.append(node)
+        node = node.base
+    return node, found[::-1]
+
+
+def _index(binder: ExprBinder, node: ast.Expr) -> Bound:
+    bound = binder.bind(node)
+    try:
+        return coerce(binder.st, bound, INT4, "a", position=node.pos)
+    except Exception as error:
+        if getattr(error, "code", "") != "42804":
+            raise
+        raise sql_error("42804", "array subscript must have type integer", position=node.pos) from None
+
+
+def _sliced(binder: ExprBinder, places: list[Place]) -> tuple[arrays.Pattern, list[Bound]]:
+    """Which bounds of a slice are written, and these."""
+    pattern, given = [], []
+    for place in places:
+        if isinstance(place, ast.Subscript):
+            pattern.append((True, True))
+            given += [Const(INT4, 1), _index(binder, place.index)]
+            continue
+        pattern.append((place.lower is not None, place.upper is not None))
+        given += [_index(binder, bound) for bound in (place.lower, place.upper) if bound is not None]
+    return tuple(pattern), given
+
+
+def _keys(binder: ExprBinder, places: list[Place]) -> list[Bound]:
+    """The steps into a JSONB value, as texts."""
+    keys = []
+    for place in places:
+        if isinstance(place, ast.Slice):
+            raise sql_error("0A000", "jsonb subscript does not support slices", position=place.pos)
+        bound = binder.bind(place.index)
+        if bound.type.category not in "SXN":
+            raise sql_error(
+                "42804",
+                f"subscript type {type_display(bound.type)} is not supported",
+                hint="jsonb subscript must be coercible to either integer or text.",
+                position=place.index.pos,
+            )
+        keys.append(coerce(binder.st, bound, TEXT, "e"))
+    return keys
+
+
+def _call(
+    type_: SqlType, name: str, args: list[Bound], fn: Callable[..., Any], *, strict: bool = True
+) -> Call:
+    return Call(type_, name, tuple(args), fn, None, strict)
+
+
+def bind_access(binder: ExprBinder, node: Place, base: Bound | None = None) -> Bound:
+    """The value of an element, a slice or a part of JSONB."""
+    inner, places = _places(node)
+    base = base or binder.bind(inner)
+    if base.type.oid == JSONB.oid:
+        return _call(JSONB, "jsonb_subscript", [base, *_keys(binder, places)], access.subscripted)
+    if base.type.oid == NAME.oid and isinstance(node, ast.Subscript) and len(places) == 1:
+        return _call(type_by_oid(18), "name_byte", [base, _index(binder, node.index)], _byte_of_name)
+    element = element_of(base.type)
+    if element is None:
+        raise _no_subscripts(base.type, inner.pos or node.pos)
+    if any(isinstance(place, ast.Slice) for place in places):
+        pattern, given = _sliced(binder, places)
+        return _call(base.type, "array_slice", [base, *given], arrays.slicer(pattern))
+    indexes = [_index(binder, place.index) for place in places if isinstance(place, ast.Subscript)]
+    if len(indexes) == 1:
+        return Subscript(element, base, indexes[0], 0 if base.type.oid in (22, 30) else 1)
+    return _call(element, "array_element", [base, *indexes], arrays.element)
+
+
+def _byte_of_name(name: str, at: int) -> str | None:
+    """A name is an array of bytes from 0, filled up with zeros: pg_dump tells array types by the first."""
+    return name.encode()[at : at + 1].decode("latin-1") if 0 <= at < NAME.length else None
+
+
+def _no_subscripts(type_: SqlType, position: int) -> Exception:
+    return sql_error(
+        "42804",
+        f"cannot subscript type {type_display(type_)} because it does not support subscripting",
+        position=position,
+    )
+
+
+def bind_assignment(
+    binder: ExprBinder, target: ast.Expr, column: SqlType, old: Bound, value: Callable[[SqlType], Bound]
+) -> Bound:
+    """The column's new value where a part of it is assigned; `value` gives what is assigned as a type."""
+    _, places = _places(target)
+    if column.oid == JSONB.oid:
+        args = [old, value(JSONB), *_keys(binder, places)]
+        return _call(column, "jsonb_subscript_assign", args, access.assign, strict=False)
+    element = element_of(column)
+    if element is None:
+        raise _no_subscripts(column, target.pos)
+    if any(isinstance(place, ast.Slice) for place in places):
+        pattern, given = _sliced(binder, places)
+        fn = arrays.slice_setter(pattern)
+        return _call(column, "array_slice_assign", [old, value(column), *given], fn, strict=False)
+    indexes = [_index(binder, place.index) for place in places if isinstance(place, ast.Subscript)]
+    return _call(
+        column, "array_element_assign", [old, value(element), *indexes], arrays.set_element, strict=False
+    )
+
+
+def root_of(target: ast.Expr) -> ast.Expr:
+    """What elements and fields are taken of."""
+    while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):
+        target = target.base
+    return target
+
+
+def with_part(binder: ExprBinder, target: ast.Expr, old: Bound, value: Callable[[SqlType], Bound]) -> Bound:
+    """What `old` is after an assignment to `target`: elements and fields of it, at any depth."""
+    steps: list[Place | ast.FieldSelect] = []
+    while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):
+        steps.insert(0, target)
+        target = target.base if isinstance(target, ast.FieldSelect) else _places(target)[0]
+
+    def changed(whole: Bound, depth: int) -> Bound:
+        step, last = steps[depth], depth == len(steps) - 1
+        if not isinstance(step, ast.FieldSelect):
+            part = value if last else lambda _: changed(bind_access(binder, step, whole), depth + 1)
+            return bind_assignment(binder, step, whole.type, whole, part)
+        if whole.type.kind != "record":
+            message = (
+                f'cannot assign to field "{step.field}" because type {whole.type} is not a composite type'
+            )
+            raise sql_error("42804", message, position=step.pos)
+        at, type_ = place_of_field(binder.st, whole.type, step.field, step.pos)
+        field = value(type_) if last else changed(field_at(whole, at, type_), depth + 1)
+        fn = partial(with_field, class_of(fields_of(binder.st.catalog, whole.type)), at)
+        return _call(whole.type, f"field_assign {at}", [whole, field], fn, strict=False)
+
+    return changed(old, 0)

@@ -1,0 +1,266 @@
+"""What INSERT, UPDATE and DELETE name: a table, or a view through which one is changed.
+
+A view can be written through if it has one relation in FROM and neither groups, nor limits, nor combines rows. Those of
+its columns that are plain columns of that relation can be assigned. The way down ends at a table, or at a view with an
+INSTEAD OF trigger for the event, which then stands for a table that stores nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple, cast
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.from_clause import make_scan, named_scan
+from txndb.sql.binder.inheritance import as_family, is_family, table_oid
+from txndb.sql.binder.inline_subqueries import inlined
+from txndb.sql.binder.overloads import visible_functions
+from txndb.sql.binder.privileges import Demand
+from txndb.sql.binder.queries import QueryBinder
+from txndb.sql.binder.scope import Scope, ScopeColumn, Statement
+from txndb.sql.binder.views import bind_view, inside_view, query_of_view
+from txndb.sql.catalog.acl.lists import SELECT
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.snapshot import Relation
+from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.parse import ast
+from txndb.sql.parse.walk import nodes_in
+from txndb.sql.plan.expr import Bound, Col, Const
+from txndb.sql.plan.logical import Barrier, Filter, Logical, Project
+from txndb.sql.types.core import INT4
+from txndb.txn.api import Lock
+
+
+class Seen(NamedTuple):
+    """A stored row as it looks through the views."""
+
+    columns: list[tuple[str, Bound]]
+    conditions: list[tuple[int, Bound]]
+    """Of the views that have one, by their places, the innermost first."""
+
+
+_VERBS: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
+
+
+class ChangeTarget:
+    """One statement's."""
+
+    def __init__(self, queries: QueryBinder, name: ast.Name, event: str) -> None:
+        self._queries, self._event = queries, event
+        st = self._st = queries.st
+        self.name = name.name
+        self.views: list[ViewDesc] = []
+        """The outermost first."""
+        self._demands: list[Demand] = []
+        """On each of the views, and on what is below them."""
+        found = self._find(name)
+        while isinstance(found, ViewDesc) and not has_instead(found, event):
+            self.views.append(found)
+            with inside_view(st, found):
+                name = self._only_relation(found).name
+                found = self._find(name)
+        self.instead = found if isinstance(found, ViewDesc) else None
+        if isinstance(found, ViewDesc):
+            self.table = view_as_table(found)
+        elif not self.views:
+            self.table = st.find_table(name)
+        elif isinstance(found, TableDesc) and not found.query:
+            self.table = found
+        else:
+            raise self._refused(self.views[-1])
+        st.calls |= bool(self.table.triggers)
+        self.stored, self._only = self.table, name.only or event == "INSERT"
+        if is_family(self.table, only=self._only):
+            self.table = as_family(self.table)
+        self.defaults: dict[int, str] = {}
+        """Those that views give to the table's columns, by position."""
+        self.columns: dict[str, ColumnDesc | None] = {c.name: c for c in self.table.columns if not c.hidden}
+        """The table's column for each name; None for what a view computes."""
+        self._stored_at = [[(c.position, c.position) for c in self.table.columns if not c.hidden]]
+        """For each of the demands: its relation's columns with those of the table that they are."""
+        for depth in reversed(range(len(self.views))):
+            self._map_columns(depth)
+
+    def _find(self, name: ast.Name) -> Relation | VirtualTable:
+        found = self._st.find_relation(name)
+        if not isinstance(found, VirtualTable):
+            self._demands.append(self._st.demands.on(found))
+        return found
+
+    def needs(self, right: str, positions: Iterable[int]) -> None:
+        """A right on these columns of the table, and on what they are in each view."""
+        wanted = set(positions)
+        for demand, places in zip(self._demands, self._stored_at, strict=True):
+            demand.add(right, [own for own, stored in places if stored in wanted])
+
+    def demand(self, rights: Iterable[str]) -> Demand:
+        """All is bound, and the statement does what these rights allow: what that asks of the table."""
+        for right in rights:
+            self.needs(right, ())
+        for view, above, below in zip(self.views, self._demands, self._demands[1:], strict=False):
+            if SELECT not in above.columns and cast(ast.Select, query_of_view(view.query).body).where is None:
+                below.columns.pop(SELECT, None)  # nobody reads what the view shows
+        return self._demands[-1]
+
+    def _refused(self, view: ViewDesc) -> SqlError:
+        hint = f"Provide an INSTEAD OF {self._event} trigger."
+        return sql_error("55000", f'cannot {_VERBS[self._event]} view "{view.name}"', hint=hint)
+
+    def _only_relation(self, view: ViewDesc) -> ast.TableRef:
+        found = simple_source(self._st, query_of_view(view.query))
+        if found is None:
+            raise self._refused(view)
+        return found
+
+    def _map_columns(self, depth: int) -> None:
+        view, cols = self.views[depth], make_scan(self._st, self.table, "").columns
+        stored = {
+            col.id: column for col, column in zip(cols, self.table.columns, strict=True) if not column.hidden
+        }
+        shown = self.seen(cols, depth).columns
+        self.columns = {
+            name: stored.get(value.id) if isinstance(value, Col) else None for name, value in shown
+        }
+        pairs = zip(view.columns, self.columns.values(), strict=True)
+        self._stored_at.insert(0, [(own.position, column.position) for own, column in pairs if column])
+        if self._event != "DELETE" and not any(self.columns.values()):
+            raise self._refused(view)
+        for own, column in zip(view.columns, self.columns.values(), strict=True):
+            if column is not None and own.default is not None:
+                self.defaults[column.position] = own.default
+
+    def column(self, name: str, position: int = 0) -> ColumnDesc:
+        """The stored column that is assigned under a name."""
+        if name not in self.columns:
+            raise sql_error(
+                "42703", f'column "{name}" of relation "{self.name}" does not exist', position=position
+            )
+        found = self.columns[name]
+        if found is None:
+            raise FeatureNotSupportedError(
+                f'cannot {_VERBS[self._event]} column "{name}" of view "{self.name}"'
+            )
+        return found
+
+    def seen(self, cols: Sequence[Col], depth: int = 0) -> Seen:
+        """A row of the table, through the views down from that one."""
+        pairs = zip(self.table.columns, cols, strict=True)
+        columns: list[tuple[str, Bound]] = [(column.name, col) for column, col in pairs if not column.hidden]
+        conditions = []
+        for at in reversed(range(depth, len(self.views))):
+            view = self.views[at]
+            select = cast(ast.Select, query_of_view(view.query).body)
+            source = cast(ast.TableRef, select.from_[0])
+            exprs = self._queries.exprs(_scope(source.alias or ast.Alias(source.name.name), columns), "")
+            exprs.scope.read_from(self._demands[at + 1])
+            if at == len(self.views) - 1 and self.instead is None:
+                exprs.scope.columns.append(table_oid(self.table, cols, exprs.scope.tables[0]))
+            with inside_view(self._st, view):
+                values = [inlined(self._st, exprs.applies, exprs.bind_known(t.expr)) for t in select.targets]
+                if select.where is not None:
+                    conditions.append(
+                        (at, inlined(self._st, exprs.applies, exprs.bind_condition(select.where, "WHERE")))
+                    )
+            columns = [(column.name, value) for column, value in zip(view.columns, values, strict=True)]
+        return Seen(columns, conditions)
+
+    def scope(self, cols: Sequence[Col], alias: str) -> Scope:
+        """The names that the statement has for a row."""
+        scope = _scope(ast.Alias(alias), self.seen(cols).columns)
+        scope.read_from(self._demands[0])
+        if not self.views and self.instead is None and alias != "excluded":
+            scope.columns.append(table_oid(self.table, cols, alias))
+        return scope
+
+    def rows(self, alias: str, lock: Lock = Lock.EXCLUSIVE) -> Logical:
+        """Those that UPDATE and DELETE choose from, with a column for each of the table's."""
+        plan: Logical = replace(named_scan(self._st, self.stored, alias, only=self._only), lock=lock)
+        if self.instead is not None:
+            below = bind_view(self._queries, self.instead)
+            plan = Project(plan.columns, below, (*below.columns, Const(INT4, 0)))
+        conditions = dict(self.seen(plan.columns).conditions)
+        for at in reversed(range(len(self.views))):
+            if at in conditions:
+                plan = Filter(plan.columns, plan, (conditions[at],))
+            if self.views[at].is_set("security_barrier"):
+                plan = Barrier(plan.columns, plan)
+        return plan
+
+    def checked(self, cols: Sequence[Col]) -> tuple[tuple[str, Bound], ...]:
+        """The conditions that a row which is written must meet, with the names of their views."""
+        options = [dict(view.options).get("check_option") for view in self.views]
+        found = [
+            (self.views[at].name, test)
+            for at, test in self.seen(cols).conditions
+            if options[at] or "cascaded" in options[:at]
+        ]
+        self._st.calls |= bool(found)
+        return tuple(found)
+
+
+def _scope(alias: ast.Alias, columns: list[tuple[str, Bound]]) -> Scope:
+    scope = Scope()
+    scope.tables.append(alias.name)
+    for at, (name, value) in enumerate(columns):
+        scope.columns.append(
+            ScopeColumn(alias.columns[at] if at < len(alias.columns) else name, alias.name, value)
+        )
+    return scope
+
+
+def has_instead(view: ViewDesc, event: str) -> bool:
+    """Whether a trigger does that in the view's place."""
+    return any(trigger.timing == "INSTEAD" and event in trigger.events for trigger in view.triggers)
+
+
+def view_as_table(view: ViewDesc) -> TableDesc:
+    """What stands for a view with INSTEAD OF triggers."""
+    key = ColumnDesc(len(view.columns), "", INT4.oid, hidden=True, generated="0")
+    primary = IndexDesc(view.id, view.name, (key.position,), (False,))
+    columns = (*view.columns, key)
+    return TableDesc(
+        view.id,
+        view.database_id,
+        view.schema_id,
+        view.name,
+        columns,
+        len(columns),
+        primary,
+        False,
+        triggers=view.triggers,
+    )
+
+
+def simple_source(st: Statement, query: ast.Query) -> ast.TableRef | None:
+    """The relation whose rows a query shows one for one, if there is one."""
+    select = query.body
+    if not isinstance(select, ast.Select) or query.with_ or query.limit or query.offset:
+        return None
+    if select.distinct or select.group_by or select.having or len(select.from_) != 1:
+        return None
+    inner = {id(n) for q in nodes_in(select.targets) if isinstance(q, ast.Query) for n in nodes_in(q)}
+    for node in nodes_in(select.targets):
+        if id(node) not in inner and _changes_rows(st, node):
+            return None
+    source = select.from_[0]
+    return (
+        source
+        if isinstance(source, ast.TableRef) and source == ast.TableRef(source.name, source.alias)
+        else None
+    )
+
+
+def _changes_rows(st: Statement, node: ast.Node) -> bool:
+    if not isinstance(node, ast.FunctionCall):
+        return isinstance(node, ast.FieldSelect) and node.field == "*"
+    name = node.name[-1]
+    own = any(function.returns_set or function.aggregate for _, function in visible_functions(st, node.name))
+    return (
+        own
+        or node.over is not None
+        or fns.is_aggregate(name)
+        or fns.is_set_returning(st, name, len(node.args))
+    )

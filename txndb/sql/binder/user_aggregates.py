@@ -1,0 +1,112 @@
+"""Users' aggregates: the arguments of a group or frame are gathered, and an expression folds them afterwards.
+
+So their functions run where any user's function may, and no operator knows of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError
+from txndb.sql.binder.calls import CallBinder, RoutineCall
+from txndb.sql.binder.functions import GATHER
+from txndb.sql.binder.overloads import concrete_types
+from txndb.sql.catalog.descriptors import AggregateDesc, Callee, FunctionDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Aggregate, Bound, Call, Col, Const, WindowCall, columns_of, walk
+from txndb.sql.types import parse_text
+from txndb.sql.types.core import SqlType
+
+Applier = Callable[[tuple[str, ...], Sequence[Bound]], Bound]
+"""Binds a call of a function by its name."""
+
+
+class Folding:
+    """An aggregate for arguments of certain types. In its calls, column 0 is the state, -1 the first argument."""
+
+    def __init__(
+        self, catalog: Catalog, desc: AggregateDesc, state: SqlType, given: Sequence[SqlType], apply: Applier
+    ) -> None:
+        cols = [Col(type_, -at) for at, type_ in enumerate((state, *given))]
+        self.step = plain_call(apply(callee_name(catalog, desc.step), cols))
+        self.final: Bound = cols[0]
+        if desc.final is not None:
+            self.final = plain_call(apply(callee_name(catalog, desc.final), cols if desc.extra else cols[:1]))
+        for callee, call in ((desc.step, self.step), (desc.final, self.final)):
+            if callee is not None and callee.function_id != called_id(call):
+                raise FeatureNotSupportedError("a function of the aggregate is hidden by another of its name")
+        self._state, self._start, self._nulls = state, desc.start, (None,) * len(given)
+
+    def __call__(self, ctx: Any, rows: Sequence[tuple[Any, ...]]) -> Any:
+        state = None if self._start is None else parse_text(self._state, self._start, ctx)
+        if self.step.strict:
+            rows = [row for row in rows if None not in row]
+            if state is None and rows:
+                state, rows = rows[0][0], rows[1:]
+        for row in rows:
+            state = _value(self.step, (state, *row), ctx)
+        return _value(self.final, (state, *self._nulls), ctx)
+
+
+def callee_name(catalog: Catalog, callee: Callee) -> tuple[str, ...]:
+    found = catalog.by_id(callee.function_id)
+    if isinstance(found, FunctionDesc):
+        return catalog.descriptors[found.schema_id].name, found.name
+    return "pg_catalog", callee.name
+
+
+def called_id(call: Bound) -> int:
+    """The user's function that it calls; 0 for none."""
+    return call.fn.function_id if isinstance(call, Call) and isinstance(call.fn, RoutineCall) else 0
+
+
+def plain_call(call: Bound) -> Call:
+    """0A000 for what `_value` cannot compute."""
+    if not isinstance(call, Call) or not all(isinstance(node, Call | Col | Const) for node in walk(call)):
+        raise FeatureNotSupportedError(
+            "functions of aggregates cannot take domains or VARIADIC, or return sets"
+        )
+    return call
+
+
+def _value(expr: Any, row: Sequence[Any], ctx: Any) -> Any:
+    if not isinstance(expr, Call):
+        return row[-expr.id] if isinstance(expr, Col) else expr.value
+    args = [_value(arg, row, ctx) for arg in expr.args]
+    if expr.strict and None in args:
+        return None
+    return expr.fn(*args) if expr.needs is None else expr.fn(ctx, *args)
+
+
+def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Bound, apply: Applier) -> Bound:
+    """What a call that was bound as one of a function means, which may be an aggregate."""
+    function = binder.st.catalog.by_id(called_id(call))
+    if not isinstance(call, Call) or not isinstance(function, FunctionDesc) or function.aggregate is None:
+        return call
+    args = tuple(arg.value if isinstance(arg, ast.NamedArg) else arg for arg in node.args)
+    known = len(binder.applies)
+    gathered = binder.bind(replace(node, name=(GATHER,), args=args, variadic=False))
+    if not isinstance(gathered, Aggregate | WindowCall):
+        raise FeatureNotSupportedError(
+            "a user's aggregate over an outer query's columns alone is not supported", position=node.pos
+        )
+    # The arguments have been bound twice. The call's are kept, so the subqueries of the others must go.
+    gathered = replace(gathered, args=call.args)
+    binder.applies[known:] = [one for one in binder.applies[known:] if one[0].id in columns_of(gathered)]
+    given = [arg.type.with_typmod(-1) for arg in call.args]
+    state = concrete_types([one.type_oid for one in function.inputs], given)(function.aggregate.state_oid)
+    folding = Folding(binder.st.catalog, function.aggregate, state, given, apply)
+    return Call(
+        folding.final.type,
+        call.name,
+        (gathered,),
+        folding,
+        None,
+        False,
+        "s",
+        "session",
+    )

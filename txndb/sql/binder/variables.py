@@ -1,0 +1,140 @@
+"""The variables of a function in its statements: each is a parameter, numbered by its slot."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.binder.fields import all_fields, named_field
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.descriptors import ArgumentDesc
+from txndb.sql.catalog.rowtypes import fields_of
+from txndb.sql.parse import ast
+from txndb.sql.parse.walk import nodes_in, rebuilt
+from txndb.sql.plan.expr import Bound, Param
+from txndb.sql.types.core import RECORD
+
+Slots = Mapping[tuple[str, ...], int]
+"""By each name of a variable: its own, and that behind its block's label or its function's name."""
+TRANSITION: Final = " transition"
+"""The label, which no statement can spell without quotes, of the arrays that hold a trigger's transition tables."""
+
+
+class Variables(msgspec.Struct, frozen=True):
+    """What one statement sees."""
+
+    slots: Slots
+    numbered: int
+    """How many are also called $1, $2 …"""
+    conflict: str = "use_column"
+    """What a name means that a column has too; or "use_variable", or "error"."""
+
+    def resolve(self, st: Statement, node: ast.ColumnRef, column: Callable[[], Bound]) -> Bound:
+        """What a name means; `column` gives the column of that name, or raises."""
+        found = self._find(st, node.parts)
+        if found is None:
+            return column()
+        value, fields = found
+        if self.conflict != "use_variable":
+            try:
+                named = column()
+            except SqlError as error:
+                if error.code not in ("42703", "42P01"):
+                    raise
+            else:
+                if self.conflict == "use_column" or _lacks(st, value, fields):
+                    return named
+                detail = "It could refer to either a PL/pgSQL variable or a table column."
+                message = f'column reference "{".".join(node.parts)}" is ambiguous'
+                raise sql_error("42702", message, detail=detail, position=node.pos)
+        if fields and value.type == RECORD:
+            raise not_assigned(node.parts[-2])
+        if _lacks(st, value, fields):
+            raise sql_error(
+                "42703", f'record "{node.parts[-2]}" has no field "{fields[0]}"', position=node.pos
+            )
+        return named_field(st, value, fields[0]) if fields else value
+
+    def _find(self, st: Statement, parts: tuple[str, ...]) -> tuple[Bound, tuple[str, ...]] | None:
+        """The variable that a name begins with, and the field that follows, if any."""
+        for count in (len(parts), len(parts) - 1):
+            slot = self.slots.get(parts[:count])
+            type_ = None if slot is None else st.param_types[slot]
+            if slot is not None and type_ is not None and (count == len(parts) or type_.kind == "record"):
+                return Param(type_, slot), parts[count:]
+        return None
+
+    def prepared(self, st: Statement, tree: ast.Statement) -> ast.Statement:
+        """The statement with `variable.*` written out, and transition tables read from their arrays."""
+        tables = {name for node in nodes_in(tree) for name in _table_names(node)}
+        common = {node.name for node in nodes_in(tree) if isinstance(node, ast.CommonTable)}
+
+        def row(expr: ast.Node) -> Bound | None:
+            if not isinstance(expr, ast.Star) or not expr.qualifier or expr.qualifier[-1] in tables:
+                return None
+            found = self._find(st, expr.qualifier)
+            return None if found is None or found[1] else found[0]
+
+        def fields(expr: ast.Expr) -> list[ast.Expr]:
+            value = row(expr)
+            if value is None or not isinstance(expr, ast.Star):
+                return [expr]
+            if value.type == RECORD:
+                raise not_assigned(expr.qualifier[-1])
+            return [ast.ColumnRef((*expr.qualifier, name), pos=expr.pos) for name, _ in all_fields(st, value)]
+
+        def change(node: ast.Node) -> ast.Node:
+            match node:
+                case ast.Select():
+                    return replace(
+                        node, targets=tuple(replace(t, expr=e) for t in node.targets for e in fields(t.expr))
+                    )
+                case ast.Values():
+                    return replace(
+                        node, rows=tuple(tuple(e for item in r for e in fields(item)) for r in node.rows)
+                    )
+                case ast.RowExpr():
+                    return replace(node, items=tuple(e for item in node.items for e in fields(item)))
+                case ast.Star() if row(node) is not None:
+                    return ast.ColumnRef(node.qualifier, pos=node.pos)
+                case ast.TableRef(name=name) if (
+                    TRANSITION,
+                    *name.parts,
+                ) in self.slots and name.name not in common:
+                    rows = ast.ColumnRef((TRANSITION, name.name), pos=node.pos)
+                    call = ast.FunctionCall(("pg_catalog", "unnest"), (rows,), pos=node.pos)
+                    return ast.FunctionRef(call, node.alias or ast.Alias(name.name), pos=node.pos)
+            return node
+
+        return rebuilt(tree, change)
+
+
+def _table_names(node: ast.Node) -> tuple[str, ...]:
+    match node:
+        case ast.Alias():
+            return (node.name,)
+        case ast.TableRef(alias=None):
+            return (node.name.name,)
+        case ast.Insert() | ast.Update() | ast.Delete() if node.returning:
+            return (node.alias or node.table.name,)
+    return ()
+
+
+def _lacks(st: Statement, row: Bound, fields: tuple[str, ...]) -> bool:
+    return bool(fields) and fields[0] not in dict(fields_of(st.catalog, row.type))
+
+
+def not_assigned(name: str) -> SqlError:
+    """The error of a record variable whose fields are asked for before it has any."""
+    return sql_error("55000", f'record "{name}" is not assigned yet')
+
+
+def argument_slots(function: str, arguments: Sequence[ArgumentDesc]) -> dict[tuple[str, ...], int]:
+    """The names of a function's parameters, which have the first slots."""
+    return {
+        (*label, a.name): slot for slot, a in enumerate(arguments) if a.name for label in ((), (function,))
+    }

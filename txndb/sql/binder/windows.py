@@ -1,0 +1,286 @@
+"""Window functions: OVER clauses to bound calls, and these to operators over the finished grouping.
+
+A call keeps all it needs: its arguments, what its rows are divided and ordered by, and its frame. Calls that divide and
+order alike share one operator, and its sort.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final, Protocol
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.sql.binder import functions as fns
+from txndb.sql.binder.coerce import coerce, type_display, unify
+from txndb.sql.binder.inline_subqueries import inlined
+from txndb.sql.binder.scope import Statement
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Aggregate, Bound, Call, Frame, WindowCall, columns_of, transform, walk
+from txndb.sql.plan.logical import Logical, Window
+from txndb.sql.types import type_by_oid
+from txndb.sql.types.core import FLOAT8, INT4, INT8, NUMERIC, TIMESTAMP, UNKNOWN, SqlType
+
+
+class ExprBinder(Protocol):
+    """What this needs of the binder of expressions."""
+
+    st: Statement
+    applies: list[Any]
+
+    def bind(self, node: ast.Expr) -> Bound:
+        """Bind one expression."""
+
+    def bind_known(self, node: ast.Expr) -> Bound:
+        """The same; what is still unknown becomes text."""
+
+    def bind_condition(self, node: ast.Expr, what: str) -> Bound:
+        """Bind a boolean."""
+
+    def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Bound, bool, bool], ...]:
+        """The keys of an ORDER BY."""
+
+    def operator(self, name: str, left: Bound | None, right: Bound, position: int = 0) -> Bound:
+        """An operator over bound arguments."""
+
+
+Windows = dict[str, ast.WindowSpec]
+"""The windows that a SELECT names, each with all that it builds on."""
+
+INTERVAL: Final = type_by_oid(1186)
+
+RANKS: Final = {
+    "row_number": INT8,
+    "rank": INT8,
+    "dense_rank": INT8,
+    "percent_rank": FLOAT8,
+    "cume_dist": FLOAT8,
+}
+"""Without arguments, by their result."""
+VALUES: Final = {
+    "lag": (1, 3),
+    "lead": (1, 3),
+    "first_value": (1, 1),
+    "last_value": (1, 1),
+    "nth_value": (2, 2),
+}
+"""With a value of some other row: how many arguments they may have."""
+NTILE: Final = "ntile"
+
+
+def is_window_function(name: str) -> bool:
+    """Whether a function exists with OVER only."""
+    return name in RANKS or name in VALUES or name == NTILE
+
+
+def named_windows(items: Sequence[ast.NamedWindow]) -> Windows:
+    """The windows of a WINDOW clause."""
+    windows: Windows = {}
+    for item in items:
+        if item.name in windows:
+            raise sql_error("42P20", f'window "{item.name}" is already defined', position=item.spec.pos)
+        windows[item.name] = _whole(windows, item.spec)
+    return windows
+
+
+def _whole(windows: Windows, spec: ast.WindowSpec) -> ast.WindowSpec:
+    """A specification together with the window that it builds on."""
+    if spec.base is None:
+        return spec
+    base = windows.get(spec.base)
+    if base is None:
+        raise sql_error("42704", f'window "{spec.base}" does not exist', position=spec.pos)
+    if spec.named:
+        return base
+    for given, clause in ((spec.partition_by, "PARTITION BY"), (spec.order_by and base.order_by, "ORDER BY")):
+        if given:
+            raise sql_error(
+                "42P20", f'cannot override {clause} clause of window "{spec.base}"', position=spec.pos
+            )
+    if base.frame is not None:
+        bare = not spec.order_by and spec.frame is None
+        raise sql_error(
+            "42P20",
+            f'cannot copy window "{spec.base}" because it has a frame clause',
+            hint="Omit the parentheses in this OVER clause." if bare else "",
+            position=spec.pos,
+        )
+    return msgspec.structs.replace(
+        spec, base=None, partition_by=base.partition_by, order_by=spec.order_by or base.order_by
+    )
+
+
+def bind_call(binder: ExprBinder, node: ast.FunctionCall, windows: Windows) -> Bound:
+    """A call with OVER."""
+    assert node.over is not None
+    name = node.name[-1]
+    aggregate = fns.is_aggregate(name) and not is_window_function(name)
+    if not aggregate and not is_window_function(name):
+        message = f"OVER specified, but {name} is not a window function nor an aggregate function"
+        raise sql_error("42809", message, position=node.pos)
+    if node.distinct or node.order_by:
+        what = "DISTINCT is not implemented for window functions"
+        if not node.distinct:
+            what = "aggregate ORDER BY is not implemented for window functions"
+        raise FeatureNotSupportedError(what, position=node.pos)
+    if node.filter is not None and not aggregate:
+        message = "FILTER is not implemented for non-aggregate window functions"
+        raise FeatureNotSupportedError(message, position=node.pos)
+    args = [binder.bind(arg) for arg in node.args]
+    condition = binder.bind_condition(node.filter, "FILTER") if node.filter is not None else None
+    spec = _whole(windows, node.over)
+    partition = tuple(binder.bind_known(key) for key in spec.partition_by)
+    order = binder.sort_keys(spec.order_by)
+    frame = _frame(binder, spec, order)
+    if aggregate:
+        made = fns.make_aggregate(binder.st, node, args, condition, ())
+        assert isinstance(made, Aggregate)
+        return WindowCall(made.type, name, made.args, made.spec, condition, partition, order, frame)
+    result, args = _signature(binder.st, name, args, node.pos)
+    return WindowCall(result, name, tuple(args), None, None, partition, order, frame)
+
+
+def _signature(st: Statement, name: str, args: list[Bound], position: int) -> tuple[SqlType, list[Bound]]:
+    """The result's type and the arguments as they are needed."""
+    count = len(args)
+    try:
+        if name in RANKS and not args:
+            return RANKS[name], args
+        if name == NTILE and count == 1:
+            return INT4, [coerce(st, args[0], INT4, "i")]
+        if name in VALUES and VALUES[name][0] <= count <= VALUES[name][1]:
+            if count == 3:
+                args[0], args[2] = unify(st, [args[0], args[2]], name)
+            elif args[0].type.oid == UNKNOWN.oid:
+                raise sql_error(
+                    "42804", "could not determine polymorphic type because input has type unknown"
+                )
+            if count > 1:
+                args[1] = coerce(st, args[1], INT4, "i")
+            return args[0].type, args
+    except TxndbError as error:
+        error.position = error.position or position
+        raise
+    names = ", ".join(type_display(arg.type) for arg in args)
+    raise sql_error("42883", f"function {name}({names}) does not exist", position=position)
+
+
+def _frame(binder: ExprBinder, spec: ast.WindowSpec, order: tuple[tuple[Bound, bool, bool], ...]) -> Frame:
+    frame, position = spec.frame, spec.pos
+    if frame is None:
+        return Frame()
+    start, end = frame.start, frame.end or ast.FrameBound("CURRENT", pos=frame.pos)
+    if problem := _misplaced(start, end):
+        raise sql_error("42P20", problem, position=start.pos if "cannot be" in problem else end.pos)
+    if frame.mode == "GROUPS" and not order:
+        raise sql_error("42P20", "GROUPS mode requires an ORDER BY clause", position=position)
+    bounds = [
+        _offset(binder, frame.mode, bound, order, position, first=bound is start) for bound in (start, end)
+    ]
+    value = None
+    if frame.mode == "RANGE" and any(bound.kind == "OFFSET" for bound in (start, end)):
+        value = _measured(binder.st, order[0][0])
+    (first, low), (last, high) = bounds
+    kinds = (_kind(start), _kind(end))
+    return Frame(frame.mode, *kinds, first, last, frame.exclude or "", value, low, high)
+
+
+def _kind(bound: ast.FrameBound) -> str:
+    if bound.kind == "CURRENT":
+        return "current"
+    side = "preceding" if bound.preceding else "following"
+    return side if bound.kind == "OFFSET" else f"unbounded {side}"
+
+
+def _misplaced(start: ast.FrameBound, end: ast.FrameBound) -> str:
+    """What is wrong with a frame that ends before it begins."""
+    if start.kind == "UNBOUNDED" and not start.preceding:
+        return "frame start cannot be UNBOUNDED FOLLOWING"
+    if end.kind == "UNBOUNDED" and end.preceding:
+        return "frame end cannot be UNBOUNDED PRECEDING"
+    if start.kind == "CURRENT" and end.kind == "OFFSET" and end.preceding:
+        return "frame starting from current row cannot have preceding rows"
+    if start.kind == "OFFSET" and not start.preceding:
+        if end.kind == "CURRENT" or (end.kind == "OFFSET" and end.preceding):
+            return "frame starting from following row cannot have preceding rows"
+    return ""
+
+
+def _offset(
+    binder: ExprBinder,
+    mode: str,
+    bound: ast.FrameBound,
+    order: tuple[tuple[Bound, bool, bool], ...],
+    position: int,
+    *,
+    first: bool,
+) -> tuple[Bound | None, Bound | None]:
+    """A bound's distance, and with RANGE the value that far from the current row's."""
+    if bound.offset is None:
+        return None, None
+    known = len(binder.applies)
+    offset = inlined(binder.st, binder.applies, binder.bind(bound.offset), known)
+    if columns_of(offset):
+        raise sql_error("42P10", f"argument of {mode} must not contain variables", position=bound.offset.pos)
+    if mode != "RANGE":
+        return coerce(binder.st, offset, INT8, "i", position=bound.offset.pos), None
+    if len(order) != 1:
+        message = "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column"
+        raise sql_error("42P20", message, position=position)
+    key, descending, _ = order[0]
+    value = _measured(binder.st, key)
+    if value is None:
+        raise FeatureNotSupportedError(
+            f"RANGE with offset PRECEDING/FOLLOWING is not supported for column type {type_display(key.type)}",
+            position=bound.offset.pos,
+        )
+    distance = INTERVAL if key.type.category in "DT" else value.type
+    offset = coerce(binder.st, offset, distance, "i", position=bound.offset.pos)
+    limit = binder.operator("-" if bound.preceding != descending else "+", value, offset, bound.offset.pos)
+    if key.type.kind in ("float", "decimal"):
+        end = "-inf" if first != descending else "inf"
+        limit = Call(limit.type, f"at most {end}", (limit, value), partial(_defined_limit, end))
+    return offset, limit
+
+
+def _defined_limit(end: str, limit: Any, value: Any) -> Any:
+    """An infinite distance from an infinite value reaches all numbers, though the difference is NaN."""
+    return type(limit)(end) if limit != limit and value == value else limit
+
+
+def _measured(st: Statement, key: Bound) -> Bound | None:
+    """A sort key as a value that distances are added to without overflow; None if it has none."""
+    if key.type.oid in (INT8.oid, INT4.oid, 21):
+        return coerce(st, key, NUMERIC, "i")
+    if key.type.oid == 1082:
+        return coerce(st, key, TIMESTAMP, "i")
+    if key.type.oid == 1083:  # a frame does not go round midnight
+        return coerce(st, key, INTERVAL, "e")
+    if key.type.oid == 700:
+        return coerce(st, key, FLOAT8, "i")
+    return key if key.type.oid in (701, 1700, 1114, 1184, 1186) else None
+
+
+def add_windows(st: Statement, plan: Logical, exprs: list[Bound]) -> tuple[Logical, list[Bound]]:
+    """Operators for the window functions in `exprs`, and `exprs` over their columns."""
+    calls: list[WindowCall] = []
+    for expr in exprs:
+        for node in walk(expr):
+            if isinstance(node, WindowCall) and node not in calls:
+                calls.append(node)
+    if not calls:
+        return plan, exprs
+    made = {call: st.new_col(call.type, call.name) for call in calls}
+    groups: dict[object, list[WindowCall]] = {}
+    for call in calls:
+        groups.setdefault((call.partition, call.order), []).append(call)
+    # The longest orders first: what follows may find its rows in order already.
+    for group in sorted(groups.values(), key=lambda g: -len(g[0].partition) - len(g[0].order)):
+        columns = (*plan.columns, *(made[call] for call in group))
+        plan = Window(columns, plan, tuple(group))
+    made_of = {
+        id(expr): transform(expr, lambda e: made[e] if isinstance(e, WindowCall) else None) for expr in exprs
+    }
+    return plan, [made_of[id(expr)] for expr in exprs]

@@ -1,0 +1,176 @@
+"""What one role may do in one database. Every decision on a right is made here.
+
+Whatever it looks at is noted as used (rule D9), so that a plan, and the transaction that runs it, outlive no right that
+they rest on. A role that was dropped may do nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import cached_property
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.catalog.acl.lists import ALL, SELECT, Owned, acl_of, kind_of, noun
+from txndb.sql.catalog.descriptors import (
+    DATABASE_OWNER_ID,
+    PUBLIC,
+    PUBLIC_SCHEMA_ID,
+    READ_ALL_DATA_ID,
+    ROOT_ROLE_ID,
+    WRITE_ALL_DATA_ID,
+    Acl,
+    DatabaseDesc,
+    RoleDesc,
+    TableDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.snapshot import Catalog
+
+T = TypeVar("T", bound=Owned)
+_ON_ALL: Final = {
+    READ_ALL_DATA_ID: {"table": "r", "sequence": "r", "schema": "U"},
+    WRITE_ALL_DATA_ID: {"table": "awd", "sequence": "w", "schema": "U"},
+}
+
+
+def denied(found: Owned) -> SqlError:
+    return sql_error("42501", f"permission denied for {noun(found)} {found.name}")
+
+
+def role_name(catalog: Catalog, role_id: int) -> str:
+    found = catalog.for_powers(role_id)
+    return found.name if isinstance(found, RoleDesc) else f"unknown (OID={role_id})"
+
+
+def as_in(catalog: Catalog, database_id: int, found: T) -> T:
+    """The schema `public` with the owner and rights that it has in a database; anything else as it is."""
+    if found.id == PUBLIC_SCHEMA_ID and isinstance(database := catalog.for_powers(database_id), DatabaseDesc):
+        return replace(found, owner_id=database.public_owner_id, acl=database.public_acl)
+    return found
+
+
+class Authority:
+    """By one catalogue. `role_id` PUBLIC: what everybody may."""
+
+    def __init__(self, catalog: Catalog, database_id: int, role_id: int) -> None:
+        self.catalog = catalog
+        self.database_id = database_id
+        self.role_id = role_id
+        self.superuser: bool = role_id == ROOT_ROLE_ID or getattr(
+            catalog.for_powers(role_id), "superuser", False
+        )
+
+    def of(self, role_id: int) -> Authority:
+        """That of another role."""
+        return self if role_id == self.role_id else Authority(self.catalog, self.database_id, role_id)
+
+    # --- roles
+
+    def _reached(self, *, inheriting: bool) -> dict[int, RoleDesc]:
+        owner_id = getattr(self.catalog.for_powers(self.database_id), "owner_id", None)
+        found: dict[int, RoleDesc] = {}
+        queue = [self.role_id]
+        for role_id in queue:
+            role = self.catalog.for_powers(role_id)
+            if isinstance(role, RoleDesc) and role_id not in found:
+                found[role_id] = role
+                if role.inherit or not inheriting:
+                    queue += [membership.role_id for membership in role.memberships]
+                    queue += [DATABASE_OWNER_ID] * (role_id == owner_id)
+        return found
+
+    @cached_property
+    def memberships(self) -> dict[int, RoleDesc]:
+        """Itself and the roles that it is in, directly or not."""
+        return self._reached(inheriting=False)
+
+    @cached_property
+    def grantees(self) -> list[int]:
+        """Those whose rights it has without SET ROLE, the nearest first."""
+        found = self._reached(inheriting=True)
+        return [*found, PUBLIC] if found or self.role_id == PUBLIC else []
+
+    def is_member(self, role_id: int) -> bool:
+        return self.superuser or role_id in self.memberships
+
+    def must_be_member(self, role: RoleDesc) -> None:
+        if not self.is_member(role.id):
+            raise sql_error("42501", f'must be member of role "{role.name}"')
+
+    def acts_for(self, role_id: int) -> bool:
+        """Whether it has that role's rights."""
+        return self.superuser or role_id in self.grantees
+
+    def administers(self, role_id: int) -> bool:
+        return self.superuser or any(
+            one.admin and one.role_id == role_id
+            for role in self.memberships.values()
+            for one in role.memberships
+        )
+
+    def has_attribute(self, name: str) -> bool:
+        """CREATEDB or CREATEROLE, which nobody inherits."""
+        return self.superuser or getattr(self.catalog.by_id(self.role_id), name, False)
+
+    def must_be_superuser(self, to: str) -> None:
+        if not self.superuser:
+            raise sql_error("42501", f"must be superuser to {to}")
+
+    # --- objects
+
+    def owns(self, found: Owned) -> bool:
+        return self.superuser or self.acts_for(as_in(self.catalog, self.database_id, found).owner_id)
+
+    def must_own(self, found: Owned, called: str = "") -> None:
+        if not self.owns(found):
+            raise sql_error("42501", f"must be owner of {called or f'{noun(found)} {found.name}'}")
+
+    def given(self, acl: Acl, *, options: bool = False) -> str:
+        """The letters that a list gives it, or lets it pass on."""
+        return "".join(i.options if options else i.rights for i in acl if i.grantee_id in self.grantees)
+
+    def rights(self, found: Owned, *, options: bool = False) -> str:
+        """The same of a whole object."""
+        kind = kind_of(found)
+        if self.superuser or (options and self.owns(found)):
+            return ALL[kind]
+        held = self.given(acl_of(as_in(self.catalog, self.database_id, found)), options=options)
+        if options:
+            return held
+        return held + "".join(on.get(kind, "") for role_id, on in _ON_ALL.items() if role_id in self.grantees)
+
+    def has(self, found: Owned, any_of: str) -> bool:
+        return self.superuser or not set(any_of).isdisjoint(self.rights(found))
+
+    def must_have(self, found: Owned, any_of: str) -> None:
+        if not self.has(found, any_of):
+            raise denied(found)
+
+    def has_columns(self, found: TableDesc | ViewDesc, right: str, positions: Collection[int]) -> bool:
+        """On all of these columns; without positions, on any one."""
+        if self.has(found, right):
+            return True
+        allowed = {column.position for column in found.columns if right in self.given(column.acl)}
+        return bool(allowed) and allowed.issuperset(positions)
+
+    def may_see(self, table: TableDesc, positions: Collection[int]) -> bool:
+        """Whether a message may show these columns of any of its rows."""
+        if self.superuser:
+            return True
+        tables = [table]
+        for one in tables:  # which grows
+            tables += [up for up in map(self.catalog.by_id, one.parent_ids) if isinstance(up, TableDesc)]
+        readable = self.has_columns(table, SELECT, positions) or (
+            table.bound is not None and any(self.has(one, SELECT) for one in tables)
+        )
+        return readable and not any(map(self.is_under_policies, tables))
+
+    def is_under_policies(self, table: TableDesc) -> bool:
+        """Whether row-level security restricts it there."""
+        if not table.row_security or self.superuser:
+            return False
+        bypasses = getattr(self.catalog.for_powers(self.role_id), "bypassrls", False)
+        return not bypasses and (table.forces_row_security or not self.owns(table))

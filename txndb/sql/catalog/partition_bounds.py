@@ -1,0 +1,126 @@
+"""Which partition of a table takes a key, and which may hold keys that meet a condition."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from typing import Any, Final
+
+from txndb.encoding.rows import row_codec
+from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc
+from txndb.sql.catalog.inheritance import children_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.types import sort_key
+from txndb.sql.types.core import SqlType, type_by_oid
+from txndb.sql.types.hashing import partition_hash
+
+Point = tuple[tuple[Any, ...], ...]
+"""A key, or an end of a range, as it is compared: for each part (-1,), (0, value) or (1,)."""
+
+_ENDLESS: Final = {"MINVALUE": (-1,), "MAXVALUE": (1,)}
+
+
+def key_types(table: TableDesc) -> list[SqlType]:
+    return [type_by_oid(part.type_oid).with_typmod(part.typmod) for part in table.partition_key]
+
+
+def datum_of(type_: SqlType, value: Any) -> Datum:
+    return Datum(word="NULL") if value is None else Datum(row_codec([type_.row_kind])[0]((value,)))
+
+
+def datum_value(type_: SqlType, datum: Datum) -> Any:
+    return None if datum.word else row_codec([type_.row_kind])[1](datum.stored)[0]
+
+
+class Division:
+    """The partitions of one table, by id."""
+
+    def __init__(self, table: TableDesc, children: Sequence[TableDesc]) -> None:
+        self.strategy, self.types = table.strategy, key_types(table)
+        self._forms = [sort_key(type_) for type_ in self.types]
+        self.default = self._null = 0
+        self._spans: list[tuple[Point, Point, int]] = []
+        """In order, without their upper ends. A value of a list is a span of its own."""
+        self.hashed: dict[int, dict[int, int]] = {}
+        """By modulus and remainder."""
+        for child in children:
+            bound = child.bound
+            assert bound is not None
+            self._spans += [(low, high, child.id) for low, high in self.spans(bound)]
+            if bound.modulus:
+                self.hashed.setdefault(bound.modulus, {})[bound.remainder] = child.id
+            elif bound.is_default:
+                self.default = child.id
+            elif Datum(word="NULL") in bound.values:
+                self._null = child.id
+        self._spans.sort()
+        self._lows = [low for low, _, _ in self._spans]
+
+    def _point(self, values: Sequence[Any]) -> Point:
+        pairs = zip(self._forms, values, strict=False)
+        return tuple([(0, value if form is None else form(value)) for form, value in pairs])
+
+    def _end(self, datums: Sequence[Datum]) -> Point:
+        values = [datum_value(t, d) for t, d in zip(self.types, datums, strict=True) if not d.word]
+        return (*self._point(values), *(_ENDLESS[datum.word] for datum in datums if datum.word))
+
+    def spans(self, bound: PartitionBound) -> list[tuple[Point, Point]]:
+        if bound.upper:
+            return [(self._end(bound.values), self._end(bound.upper))]
+        points = [self._end([datum]) for datum in bound.values if not datum.word]
+        return [(point, _after(point)) for point in points]
+
+    def in_order(self) -> tuple[int, ...]:
+        hashed = [one for _, some in sorted(self.hashed.items()) for _, one in sorted(some.items())]
+        found = [*(one for _, _, one in self._spans), *hashed, self._null, self.default]
+        return tuple(dict.fromkeys(filter(None, found)))
+
+    def find(self, key: Sequence[Any]) -> int:
+        """The one that takes a key; 0 if none does."""
+        if self.strategy == "hash":
+            number = partition_hash(self.types, key)
+            return max((some.get(number % modulus, 0) for modulus, some in self.hashed.items()), default=0)
+        if None in key:
+            return self._null or self.default
+        point = self._point(key)
+        at = bisect_right(self._lows, point) - 1
+        return self._spans[at][2] if at >= 0 and point < self._spans[at][1] else self.default
+
+    def _within(self, start: Point, end: Point) -> list[int]:
+        return [one for low, high, one in self._spans if low < end and start < high]
+
+    def may_hold(self, operator: str, value: Any) -> set[int]:
+        """Those that may have a key whose first part compares so with the value."""
+        if value is None:
+            return set()
+        if operator == "=" and len(self.types) == 1:
+            return {self.find((value,))}
+        point = self._point((value,))
+        start = () if "<" in operator else point if "=" in operator else _after(point)
+        end = _after(()) if ">" in operator else _after(point) if "=" in operator else point
+        return {*self._within(start, end), self.default}
+
+    def overlapping(self, bound: PartitionBound) -> int:
+        """One that takes a key of this bound, or is the default as well; 0 if there is none."""
+        if bound.is_default:
+            return self.default
+        found = [one for span in self.spans(bound) for one in self._within(*span)]
+        for modulus, some in self.hashed.items():
+            least = min(modulus, bound.modulus)
+            found += [one for rest, one in some.items() if rest % least == bound.remainder % least]
+        return found[0] if found else self._null if Datum(word="NULL") in bound.values else 0
+
+
+def _after(point: Point) -> Point:
+    """What follows all that begins so."""
+    return (*point, (2,))
+
+
+def division_of(catalog: Catalog, table: TableDesc) -> Division:
+    """Made once per catalogue version. The partitions are not noted: no bound changes unless the table does."""
+    found = catalog.derived.get(("division", table.id))
+    if not isinstance(found, Division):
+        found = catalog.derived["division", table.id] = Division(
+            table, children_of(catalog.noting(None), table)
+        )
+    return found

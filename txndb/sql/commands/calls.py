@@ -1,0 +1,75 @@
+"""CALL and DO. Outside a transaction block they may end their transaction, and go on in the next."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from txndb.errors import RetryError, TxndbError, sql_error
+from txndb.sql.parse.routinetree import CallProcedure, Do
+from txndb.sql.routines.runtime import Routines
+from txndb.sql.session.api import Result
+from txndb.sql.session.block import Block
+from txndb.sql.session.planning.planner import promised_columns
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+from txndb.sql.session.transactions import ATTEMPTS_MAX
+
+
+async def run_routine(
+    session: Session, node: CallProcedure | Do, source: Source, params: Sequence[Any], block: Block | None
+) -> Result:
+    """In `block`; or on its own, and then again while it loses before anything was committed (rule K6)."""
+    if block is not None:
+        await session.runner.settle(block)
+        return await _run(session, node, source, params, block, may_commit=False)
+    transactions, nesting = session.transactions, session.env.routines.nesting
+    commits, told, age = nesting.commits, len(session.notices), None
+    for attempt in range(1, ATTEMPTS_MAX + 1):
+        own = transactions.open_implicit(age)
+        own.must_be_newest, age = attempt > 1, own.txn.age if own.txn is not None else None
+        try:
+            result = await _run(session, node, source, params, own, may_commit=True)
+            await transactions.commit_implicit()
+        except TxndbError as error:
+            found = await transactions.failed(error)
+            if isinstance(found, RetryError) and nesting.commits != commits:
+                # Not 40001, which says that nothing has happened: clients would run it all again.
+                message = "a procedure lost a transaction after it had committed others"
+                raise sql_error("40000", message, detail=found.message) from None
+            if not isinstance(found, RetryError) or attempt == ATTEMPTS_MAX:
+                raise found from None
+            del session.notices[told:]
+            await session.context.locks.take_back()
+        else:
+            return result
+        finally:
+            await transactions.drop_implicit()
+    raise AssertionError("unreachable")
+
+
+async def _run(
+    session: Session,
+    node: CallProcedure | Do,
+    source: Source,
+    params: Sequence[Any],
+    block: Block,
+    *,
+    may_commit: bool,
+) -> Result:
+    routines: Routines = session.env.routines
+
+    async def work() -> Result:
+        if isinstance(node, Do):
+            routines.do(node, may_commit=may_commit)
+            return Result("DO")
+        _, found = await session.planner.planned(source, block)
+        columns = promised_columns(found, source)
+        row = routines.call_procedure(found, params, may_commit=may_commit)
+        return Result("CALL", columns, [tuple(row or [None] * len(columns))] if columns else [])
+
+    result = await routines.entered(
+        session.context.exec_context(block, await block.current_catalog(), ()), work
+    )
+    routines.nesting.block.check_lease()
+    return result

@@ -1,0 +1,73 @@
+"""CONFIGURE ZONE, cluster settings and ALTER NODE."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.ddl.lookup import find_table
+from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
+from txndb.sql.session.api import ColumnInfo, Result, text_columns
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+
+
+async def configure_zone(
+    session: Session, node: ConfigureZone, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """ALTER TABLE or ALTER RANGE DEFAULT … CONFIGURE ZONE."""
+    _before_change(session, block, "CONFIGURE ZONE")
+    options, table_id = dict(node.options), 0
+    if len(options) < len(node.options):
+        raise sql_error("42601", "conflicting or redundant options", position=node.pos)
+    if node.table is not None:
+        with reading(session.services, block) as used:
+            catalog = await used.noting_catalog()
+        try:
+            table_id = find_table(catalog, session.context.info, node.table).id
+        except SqlError as error:
+            if not node.if_exists or error.code != "42P01":
+                raise
+            session.notice("NOTICE", "00000", f"{error.message}, skipping")
+            return Result("CONFIGURE ZONE")
+    if warning := await session.services.admin.control.configure_zone(table_id, options):
+        session.notice("WARNING", "01000", warning)
+    return Result("CONFIGURE ZONE")
+
+
+async def set_cluster_setting(
+    session: Session, node: SetClusterSetting, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """SET and RESET CLUSTER SETTING."""
+    _before_change(session, block, "SET CLUSTER SETTING")
+    await session.services.admin.control.set_setting(node.name, node.value)
+    return Result("SET CLUSTER SETTING")
+
+
+def setting_columns(node: ShowClusterSetting) -> tuple[ColumnInfo, ...]:
+    """Of `show_cluster_setting`."""
+    return text_columns(node.name) if node.name else text_columns("name", "setting")
+
+
+async def show_cluster_setting(
+    session: Session, node: ShowClusterSetting, _s: Source, _p: Any, _b: Any
+) -> Result:
+    """SHOW CLUSTER SETTING and SETTINGS."""
+    found = session.services.admin.control.settings(node.name)
+    return Result("SHOW", setting_columns(node), [row[1:] if node.name else row for row in found])
+
+
+async def alter_node(session: Session, node: AlterNode, _s: Source, _p: Any, block: Block | None) -> Result:
+    """ALTER NODE; the cluster goes on by itself."""
+    _before_change(session, block, "ALTER NODE")
+    await session.services.admin.control.alter_node(node.node, node.action)
+    return Result("ALTER NODE")
+
+
+def _before_change(session: Session, block: Block | None, what: str) -> None:
+    """A block is no reason to refuse: migrations, and most drivers, run everything in one."""
+    if block.read_only if block is not None and block.explicit else session.context.reads_only:
+        raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
+    if block is not None and block.explicit:
+        session.notice("NOTICE", "00000", f"{what} takes effect at once, and a rollback does not undo it")

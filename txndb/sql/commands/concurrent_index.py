@@ -1,0 +1,121 @@
+"""A session that builds an index concurrently: the transactions around the steps of `ddl.concurrent_index`."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from txndb.errors import LockTimeoutError, RetryError, sql_error
+from txndb.ids import make_timestamp
+from txndb.sql.catalog.activity import IndexProgress
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.ddl.concurrent_index import Filling
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.session.block import Block
+from txndb.sql.session.session import Session
+
+STEP_ROWS: Final = 1024
+STEP_WAIT_US: Final = 50_000
+YOUNGER_US: Final = 3_600_000_000
+
+
+async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
+    """What DDL works with in a transaction."""
+    txn = block.write_txn(what)
+    # It needs whole tables: behind patient writers, who do not queue, it would never have one.
+    txn.patient = False
+    x = session.context.exec_context(block, await block.noting_catalog(), ())
+    return DdlContext(
+        session.services.kv, txn, x, session.context.info, session.services.virtual, session.env
+    )
+
+
+class _BuiltError(Exception):
+    """Another session has finished the index."""
+
+
+class Building:
+    """Of one index that writers keep already."""
+
+    def __init__(self, session: Session, table_id: int, index_id: int) -> None:
+        self._session = session
+        self._transactions = session.transactions
+        self._progress = IndexProgress(table_id, index_id)
+        self._filling: Filling | None = None
+        self._rows = STEP_ROWS
+
+    async def run(self, lock_wait_us: int) -> None:
+        """Until it is valid. An error leaves it as far as it came."""
+        info = self._session.context.info
+        info.progress = self._progress
+        try:
+            while not await self._pass(lock_wait_us):
+                self._progress.rows_done = 0
+        except _BuiltError:
+            return
+        finally:
+            info.progress = None
+
+    async def _pass(self, lock_wait_us: int) -> bool:
+        """Over all rows; whether that completed it."""
+        self._progress.phase = "building index"
+        done = False
+        while not done:
+            done = await self._go_on()
+            await asyncio.sleep(0)
+        self._progress.phase = "index validation: scanning table"
+        filled = self._filling
+        assert filled is not None
+        counted = await filled.is_complete(self._session.services.kv.snapshot())
+
+        async def end(block: Block) -> bool:
+            c, filling = await self._open(block)
+            complete = counted and filling.table.primary.id == filled.table.primary.id
+            filling.end(c, complete=complete)
+            if complete:
+                block.set_catalog(c.catalog)
+            return complete
+
+        self._progress.phase = "waiting for old snapshots"
+        return await self._transactions.autocommit(end, lock_wait_us=lock_wait_us)
+
+    async def _go_on(self) -> bool:
+        """One step; whether it was the last. It passes for younger than every writer, so that it loses and they do not.
+        Then it takes fewer rows, and for a single one it queues as anybody does."""
+        if self._rows == 1:
+            done = await self._transactions.autocommit(self._step)
+        else:
+            young = make_timestamp(self._session.services.wall_us() + YOUNGER_US)
+            block = self._transactions.new_block(age=(young, self._session.process_id.to_bytes(8, "big")))
+            block.limit_waits(STEP_WAIT_US)
+            try:
+                done = await self._transactions.once(block, self._step)
+            except (RetryError, LockTimeoutError):
+                self._rows = max(1, self._rows // 4)
+                return False
+        self._rows = min(2 * self._rows, STEP_ROWS)
+        return done
+
+    async def _step(self, block: Block) -> bool:
+        c, filling = await self._open(block)
+        with c.maintaining(filling.table):
+            self._progress.rows_done, done = await c.env.routines.entered(
+                c.x, partial(filling.step, c, self._rows), None
+            )
+        return bool(done)
+
+    async def _open(self, block: Block) -> tuple[DdlContext, Filling]:
+        c = await ddl_context(self._session, block, "CREATE INDEX")
+        table = c.catalog.by_id(self._progress.table_id)
+        indexes = table.indexes if isinstance(table, TableDesc) else ()
+        index = next((one for one in indexes if one.id == self._progress.index_id), None)
+        if index is None or not isinstance(table, TableDesc):
+            raise sql_error(
+                "55000", "the index was dropped, or its table rewritten, while it was being built"
+            )
+        if index.valid:
+            raise _BuiltError
+        if self._filling is None or self._filling.table is not table:
+            self._filling = Filling(c, table, index)
+        return c, self._filling

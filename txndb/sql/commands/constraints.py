@@ -1,0 +1,89 @@
+"""SET CONSTRAINTS: when the constraints of this transaction are tested."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.constraint_queue import settle_deferred
+from txndb.sql.parse import ast
+from txndb.sql.session.api import Result
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+
+
+async def set_constraints(
+    session: Session, node: ast.SetConstraints, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """What becomes immediate is tested at once."""
+    if block is None:
+        session.notice("WARNING", "25P01", "SET CONSTRAINTS can only be used in transaction blocks")
+    with reading(session.services, block) as used:
+        catalog = await used.noting_catalog()
+        found = [
+            constraint
+            for name in node.names
+            for constraint in _find(catalog, session.context.info, name, deferred=node.deferred)
+        ]
+    if block is not None:
+        deferred = block.deferred
+        if node.names:
+            deferred.said.update(dict.fromkeys(found, node.deferred))
+        else:
+            deferred.of_all = node.deferred
+            deferred.said.clear()
+        if not node.deferred and deferred.waiting:
+            await session.runner.settle(block)  # triggers may write
+            x = session.context.exec_context(block, catalog, ())
+            await settle_deferred(x, found if node.names else None)
+    return Result("SET CONSTRAINTS")
+
+
+def _find(catalog: Catalog, info: Any, name: ast.Name, *, deferred: bool) -> list[int]:
+    """The ids of the deferrable constraints of that name: all in the first schema that has any."""
+    for schema_name in (name.schema,) if name.schema is not None else info.search_path:
+        schema = catalog.schema(schema_name, info.database_id)
+        if schema is None:
+            if name.schema is not None:
+                raise sql_error("3F000", f'schema "{name.schema}" does not exist')
+            continue
+        tables = [table for table in catalog.tables(info.database_id) if table.schema_id == schema.id]
+        found = [one for table in tables for one in _constraints(table) if one[0] == name.name]
+        if deferred and any(not deferral for _, _, deferral in found):
+            raise sql_error("42809", f'constraint "{name.name}" is not deferrable')
+        if found:
+            return _with_copies(
+                catalog.tables(info.database_id), [one for _, one, deferral in found if deferral]
+            )
+    raise sql_error("42704", f'constraint "{name}" does not exist')
+
+
+def _with_copies(tables: list[TableDesc], ids: list[int]) -> list[int]:
+    """These constraints, and what stands for them in partitions."""
+    lasting = {index.id: index.lasting_id for table in tables for index in table.indexes}
+    parts: list[Any] = [
+        one for t in tables for some in (t.indexes, t.foreign_keys, t.triggers) for one in some
+    ]
+    for known in ids:
+        ids += [
+            one.id for one in parts if one.parent_id == (lasting.get(known) or known) and one.id not in ids
+        ]
+    return ids
+
+
+def _constraints(table: TableDesc) -> Iterator[tuple[str, int, str]]:
+    """(name, id, deferral) of each."""
+    for index in (table.primary, *table.indexes):
+        if index.constraint:
+            yield index.name, index.id, index.deferral
+    for key in table.foreign_keys:
+        yield key.name, key.id, key.deferral
+    for trigger in table.triggers:
+        if trigger.constraint:
+            yield trigger.name, trigger.id, trigger.deferral
+    for check in table.checks:
+        yield check.name, 0, ""

@@ -1,0 +1,147 @@
+"""COPY's binary format: a signature, rows of fields with their lengths, and -1 at the end.
+
+Numbers are big-endian. A row is the count of its fields (two bytes), then for each its length (four bytes, -1 for NULL)
+and its type's binary form.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.sql import types
+from txndb.sql.commands.copy.rows import ReadRows
+from txndb.sql.executor.codegen import Row
+
+SIGNATURE: Final = b"PGCOPY\n\xff\r\n\0"
+HEADER: Final = SIGNATURE + bytes(8)
+"""No flags, and no extension."""
+TRAILER: Final = b"\xff\xff"
+FIELD_BYTES_MAX: Final = 1 << 30
+_NULL: Final = b"\xff\xff\xff\xff"
+_LENGTH: Final = struct.Struct("!i")
+_COUNT: Final = struct.Struct("!h")
+_FLAGS: Final = struct.Struct("!Ii")
+_CRITICAL: Final = 0xFFFF0000
+
+
+def row_writer(
+    column_types: Sequence[types.SqlType], env: types.EvalContext
+) -> Callable[[Sequence[Row]], list[bytes]]:
+    """A function that gives the bytes of each row."""
+    encoders = [types.binary_encoder(t, env) for t in column_types]
+    count = _COUNT.pack(len(encoders))
+
+    def write(row: Row) -> bytes:
+        parts = [count]
+        for value, encode in zip(row, encoders, strict=True):
+            if value is None:
+                parts.append(_NULL)
+            else:
+                data = encode(value)
+                parts += (_LENGTH.pack(len(data)), data)
+        return b"".join(parts)
+
+    return lambda rows: [write(row) for row in rows]
+
+
+class _Unfinished(Exception):
+    """More data must come first."""
+
+
+def _wrong(message: str) -> SqlError:
+    return sql_error("22P04", message)
+
+
+class BinaryReader:
+    """Pieces of data to rows for the columns of one COPY."""
+
+    def __init__(
+        self, names: Sequence[str], column_types: Sequence[types.SqlType], env: types.EvalContext
+    ) -> None:
+        self._names = names
+        self._decoders = [types.binary_decoder(t, env) for t in column_types]
+        self._data = b""
+        self._started = False
+        self._ended = False
+        self._column = ""
+        """The one that is being read."""
+
+    def feed(self, piece: bytes, batch: ReadRows, *, last: bool = False) -> None:
+        """Add the rows that a piece completes to the batch. An error comes after the rows before it were added."""
+        if self._ended:
+            if piece:
+                raise self._placed(_wrong("received copy data after EOF marker"), batch)
+            return
+        self._data += piece
+        at = 0
+        try:
+            if not self._started:
+                at = self._header()
+                self._started = True
+            while not self._ended:
+                row, at = self._row(at, batch)
+                if row is not None:
+                    batch.rows.append(row)
+                    batch.records.append("")
+        except _Unfinished:
+            if last and not self._started:
+                raise _wrong("COPY file signature not recognized") from None
+            if last and at < len(self._data):
+                raise self._placed(_wrong("unexpected EOF in COPY data"), batch) from None
+        self._data = self._data[at:]
+        if self._ended and self._data:
+            raise self._placed(_wrong("received copy data after EOF marker"), batch)
+
+    def _placed(self, error: TxndbError, batch: ReadRows) -> TxndbError:
+        if isinstance(error, SqlError):
+            error.context = batch.place_next("") + (f", column {self._column}" if self._column else "")
+        return error
+
+    def _take(self, at: int, count: int) -> tuple[bytes, int]:
+        end = at + count
+        if end > len(self._data):
+            raise _Unfinished
+        return self._data[at:end], end
+
+    def _header(self) -> int:
+        found, at = self._take(0, len(SIGNATURE))
+        if found != SIGNATURE:
+            raise _wrong("COPY file signature not recognized")
+        flags, extension = _FLAGS.unpack(self._take(at, _FLAGS.size)[0])
+        if flags & _CRITICAL:
+            raise _wrong("unrecognized critical flags in COPY file header")
+        if extension < 0:
+            raise _wrong("invalid COPY file header (missing length)")
+        return self._take(at + _FLAGS.size, extension)[1]
+
+    def _row(self, at: int, batch: ReadRows) -> tuple[Row | None, int]:
+        """The row at a place, None for the end of the data, and the place behind it."""
+        self._column = ""
+        raw, at = self._take(at, _COUNT.size)
+        (count,) = _COUNT.unpack(raw)
+        if count == -1:
+            self._ended = True
+            return None, at
+        if count != len(self._names):
+            raise self._placed(_wrong(f"row field count is {count}, expected {len(self._names)}"), batch)
+        fields: list[bytes | None] = []
+        for name in self._names:
+            self._column = name
+            raw, at = self._take(at, _LENGTH.size)
+            (size,) = _LENGTH.unpack(raw)
+            if size < -1 or size > FIELD_BYTES_MAX:
+                raise self._placed(_wrong("invalid field size"), batch)
+            data, at = (None, at) if size == -1 else self._take(at, size)
+            fields.append(data)
+        values = []
+        for name, data, decode in zip(self._names, fields, self._decoders, strict=True):
+            self._column = name
+            try:
+                values.append(None if data is None else decode(data))
+            except TxndbError as error:
+                raise self._placed(error, batch) from None
+        self._column = ""
+        return tuple(values), at

@@ -1,0 +1,149 @@
+"""Input functions for whole columns: texts of the usual form are converted at once, all others one by one.
+
+Each `_…` function gives the values of texts that all have the form it knows, the same as the type's input function
+would, or None.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from typing import Any, Final
+
+from txndb.sql import types
+from txndb.sql.commands.copy.fields import Column
+from txndb.sql.types.core import character_length, numeric_precision_scale
+from txndb.sql.types.datetime.calendar import EPOCH_ORDINAL
+from txndb.sql.types.textio import Parser
+
+ColumnParser = Callable[[Column, types.EvalContext], Sequence[Any]]
+
+
+def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
+    """What `parse`, the input function of a type, gives for a whole column."""
+    if column_type.oid in (25, 1043) and column_type.typmod < 0:
+        return lambda column, env: column
+    bulk = _BULK.get(column_type.oid) if column_type.typmod < 0 else None
+    if column_type.typmod >= 0 and column_type.oid == 1700:
+        bulk = _numerics(*numeric_precision_scale(column_type.typmod))
+    elif column_type.typmod >= 0 and column_type.oid in (1042, 1043):
+        bulk = _strings(character_length(column_type.typmod), padded=column_type.oid == 1042)
+
+    def parse_column(column: Column, env: types.EvalContext) -> Sequence[Any]:
+        if bulk is not None:
+            texts = [field for field in column if field is not None]
+            values = bulk(texts)
+            if values is not None:
+                given = iter(values)
+                whole = len(values) == len(column)
+                return values if whole else [None if field is None else next(given) for field in column]
+        return [None if field is None else parse(field, env) for field in column]
+
+    return parse_column
+
+
+def _integers(digits_max: int) -> Callable[[list[str]], list[Any] | None]:
+    """The values of texts that are all digits, and few enough to be in range; None for others."""
+
+    def parse(texts: list[str]) -> list[Any] | None:
+        digits = "".join(texts)
+        if not (digits.isdigit() and digits.isascii()) or max(map(len, texts)) > digits_max:
+            return None
+        try:
+            return list(map(int, texts))
+        except ValueError:  # an empty one
+            return None
+
+    return parse
+
+
+def _floats(texts: list[str]) -> list[Any] | None:
+    """The values of texts without exponents and names, and short enough to be in range; None for others."""
+    if not texts or not _PLAIN_NUMBERS.fullmatch("".join(texts)) or max(map(len, texts)) > _FLOAT_DIGITS_SAFE:
+        return None
+    try:
+        return list(map(float, texts))
+    except ValueError:
+        return None
+
+
+def _strings(length: int, *, padded: bool) -> Callable[[list[str]], list[Any] | None]:
+    """CHAR(n) and VARCHAR(n) of texts that fit; None for others."""
+
+    def parse(texts: list[str]) -> list[Any] | None:
+        if max(map(len, texts), default=0) > length:
+            return None
+        return [text.ljust(length) for text in texts] if padded else texts
+
+    return parse
+
+
+def _numerics(precision: int, scale: int) -> Callable[[list[str]], list[Any] | None]:
+    """The values of texts with as many places as the type has, and no more digits; None for others."""
+    if not 0 <= scale < precision:
+        return lambda texts: None
+    places = rf"\.[0-9]{{{scale}}}" if scale else ""
+    fitting = re.compile(rf"(?>-?[0-9]{{1,{precision - scale}}}{places}\n)*+")
+
+    def parse(texts: list[str]) -> list[Any] | None:
+        # NUMERIC has no negative zero
+        return (
+            list(map(Decimal, texts)) if _all_match(fitting, texts) and "-0" not in "\n".join(texts) else None
+        )
+
+    return parse
+
+
+def _all_match(lines: re.Pattern[str], texts: list[str]) -> bool:
+    """Whether each text is a line that the pattern of lines has."""
+    joined = "\n".join([*texts, ""])
+    return lines.fullmatch(joined) is not None and joined.count("\n") == len(texts)
+
+
+def _dates(texts: list[str]) -> list[Any] | None:
+    """The values of DATE texts like 2024-01-31; None for others."""
+    if not _all_match(_DATES, texts):
+        return None
+    try:
+        return [date.fromisoformat(text).toordinal() - EPOCH_ORDINAL for text in texts]
+    except ValueError:
+        return None
+
+
+def _timestamps(lines: re.Pattern[str], epoch: datetime) -> Callable[[list[str]], list[Any] | None]:
+    """The values of texts like 2024-01-31 10:11:12.5, with an offset where the type has a zone; None for others."""
+
+    def parse(texts: list[str]) -> list[Any] | None:
+        if not _all_match(lines, texts):
+            return None
+        try:
+            return [(datetime.fromisoformat(text) - epoch) // _MICROSECOND for text in texts]
+        except ValueError:
+            return None
+
+    return parse
+
+
+_DAY: Final = "[0-9]{4}-[0-9]{2}-[0-9]{2}"
+_TIME: Final = r"[0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,6})?"
+_OFFSET: Final = "[+-](?:0[0-9]|1[0-4])(?::[0-5][0-9])?"
+_DATES: Final = re.compile(f"(?>{_DAY}\n)*+")
+_STAMPS: Final = re.compile(f"(?>{_DAY} {_TIME}\n)*+")
+_STAMPS_WITH_OFFSET: Final = re.compile(f"(?>{_DAY} {_TIME}{_OFFSET}\n)*+")
+_MICROSECOND: Final = timedelta(microseconds=1)
+
+
+_PLAIN_NUMBERS: Final = re.compile(r"[0-9.\-]*")
+_FLOAT_DIGITS_SAFE: Final = 300
+_BULK: Final = {
+    20: _integers(18),
+    21: _integers(4),
+    23: _integers(9),
+    701: _floats,
+    1082: _dates,
+    1114: _timestamps(_STAMPS, datetime(2000, 1, 1)),
+    1184: _timestamps(_STAMPS_WITH_OFFSET, datetime(2000, 1, 1, tzinfo=UTC)),
+}
+"""By type without a modifier."""

@@ -1,0 +1,239 @@
+"""Records to fields: a str each, or None for NULL.
+
+`columns` takes many records at once and gives a column for each field; it is None where a record has another number of
+fields than the others should. `fields` takes one record and raises what is wrong with it.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final, Protocol
+
+from txndb.errors import sql_error
+from txndb.sql.commands.copy.layout import Layout
+from txndb.sql.commands.copy.records import quoted_part
+from txndb.sql.types.encodings import UTF8, Decoder
+
+Field = str | None
+Column = Sequence[Field]
+
+_ESCAPES: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
+_ESCAPE: Final = re.compile(rb"\\(x[0-9A-Fa-f]{1,2}|[0-7]{1,3}|.|\Z)", re.DOTALL)
+
+
+class Fields(Protocol):
+    """Either format's."""
+
+    def columns(self, records: list[str], width: int) -> list[Column] | None:
+        """The fields of many records, by column."""
+
+    def fields(self, record: str) -> list[Field]:
+        """The fields of one."""
+
+    def names(self, record: str) -> list[Field]:
+        """The fields of a header, which the FORCE options do not concern."""
+
+
+def _by_column(rows: Sequence[Sequence[Any]], width: int) -> list[Sequence[Any]] | None:
+    return list(zip(*rows, strict=True)) if set(map(len, rows)) == {width} else None
+
+
+def _with_null(column: Column, null: str) -> Column:
+    """A column of texts as they stand in the data, with None for the NULL string."""
+    return [None if field == null else field for field in column] if null in column else column
+
+
+class TextFields:
+    """The text format. An escape gives a byte: several may form one character."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._delimiter = layout.delimiter
+        self._null = layout.null
+        delimiter = re.escape(layout.delimiter)
+        self._field = re.compile(rf"((?>[^\\{delimiter}]++|\\.|\\\Z)*+)(?:{delimiter}|\Z)", re.DOTALL)
+
+    def columns(self, records: list[str], width: int) -> list[Column] | None:
+        """The fields of many records, by column."""
+        delimiter, null = self._delimiter, self._null
+        text = "\n".join(records)
+        if "\\" not in text:
+            plain = _by_column([record.split(delimiter) for record in records], width)
+            return plain and [_with_null(column, null) for column in plain]
+        if "\\" + delimiter in text or text[-1] == "\\":
+            return _by_column([self.fields(record) for record in records], width)
+        raw = _by_column([record.split(delimiter) for record in records], width)
+        return raw and [
+            [None if f == null else f if "\\" not in f else _unescape(f) for f in column] for column in raw
+        ]
+
+    def fields(self, record: str) -> list[Field]:
+        """The fields of one record."""
+        found: list[Field] = []
+        at = 0
+        while True:
+            field = self._field.match(record, at)
+            assert field is not None
+            raw = field[1]
+            if len(raw) - len(raw.rstrip("\\")) & 1:
+                raw = raw[:-1]  # a backslash that ends the data escapes nothing
+            found.append(None if raw == self._null else _unescape(raw))
+            if field.end() == field.end(1):
+                return found
+            at = field.end()
+
+    names = fields
+
+
+def _unescape(text: str) -> str:
+    if "\\" not in text:
+        return text
+    plain = text.replace("\\\\", "\0")  # no text holds a zero character
+    if "\\" in plain:
+        plain = plain.replace("\\n", "\n").replace("\\t", "\t").replace("\\r", "\r")
+    if "\\" not in plain:
+        return plain.replace("\0", "\\")
+    decoder = Decoder(UTF8)
+    value = decoder.feed(_ESCAPE.sub(_byte, text.encode()), last=True)
+    if decoder.error is not None:
+        raise decoder.error
+    return value
+
+
+def _byte(found: re.Match[bytes]) -> bytes:
+    escaped = found[1]
+    if escaped[:1] == b"x" and len(escaped) > 1:
+        return bytes((int(escaped[1:], 16),))
+    if escaped.isdigit() and escaped[0] < 0x38:
+        return bytes((int(escaped, 8) & 0xFF,))
+    return _ESCAPES.get(escaped, escaped)
+
+
+class CsvFields:
+    """The csv format. A field may be quoted in part; only one without any quote can be NULL."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._delimiter = layout.delimiter
+        self._null = layout.null
+        self._quote = layout.quote
+        self._escape = layout.escape
+        quote, escape, delimiter = (re.escape(c) for c in (layout.quote, layout.escape, layout.delimiter))
+        self._part = re.compile(f"([^{delimiter}{quote}]++)|{quoted_part(layout)}|({delimiter})")
+        self._escape_in_quotes = re.compile(f"{escape}([{escape}{quote}])")
+        self._force_not_null = layout.force_not_null
+        self._force_null = layout.force_null
+
+    def columns(self, records: list[str], width: int) -> list[Column] | None:
+        """The fields of many records, by column."""
+        columns: list[Column] | None
+        if any(self._quote in record for record in records):
+            columns = _by_column(self._rows(records), width)
+        else:
+            plain = _by_column([record.split(self._delimiter) for record in records], width)
+            columns = plain and [_with_null(column, self._null) for column in plain]
+        if columns and (True in self._force_not_null or True in self._force_null):
+            return [self._forced(column, at) for at, column in enumerate(columns)]
+        return columns
+
+    def fields(self, record: str) -> list[Field]:
+        """The fields of one record."""
+        found = self._quoted(record)
+        forced = len(self._force_null)
+        return [self._forced((f,), at)[0] if at < forced else f for at, f in enumerate(found)]
+
+    def names(self, record: str) -> list[Field]:
+        """The fields of a header, which the FORCE options do not concern."""
+        return self._quoted(record)
+
+    def _forced(self, column: Column, at: int) -> Column:
+        """A column under FORCE_NOT_NULL (the NULL string stays text) and FORCE_NULL (it is NULL in quotes too)."""
+        null = self._null
+        no_null, unquoted = self._force_not_null[at], self._force_null[at]
+        if not no_null and not unquoted:
+            return column
+        return [
+            (null if no_null else None) if f is None else None if unquoted and f == null else f
+            for f in column
+        ]
+
+    def _rows(self, records: list[str]) -> list[list[Field]]:
+        """The fields of records with quotes in them. Python's reader has the same answer where fields are quoted as a
+        whole and hold no quote; it does not tell a quoted NULL string from one without quotes."""
+        quote, null = self._quote, self._null
+        read: list[list[str]] = []
+        if quote == self._escape and records[-1].count(quote) % 2 == 0:
+            with suppress(csv.Error):  # a field may be too long for it
+                read = list(csv.reader(records, delimiter=self._delimiter, quotechar=quote))
+        if len(read) != len(records):
+            return [self._quoted(record) for record in records]
+        doubled, quoted_null = quote * 2, quote + null + quote
+        return [
+            self._quoted(record)
+            if doubled in record or quoted_null in record or quote in "".join(row) or not row
+            else [None if field == null else field for field in row]
+            for record, row in zip(records, read, strict=True)
+        ]
+
+    def _quoted(self, record: str) -> list[Field]:
+        """The fields of a record with quotes in it."""
+        return self._doubled(record) if self._quote == self._escape else self._escaped(record)
+
+    def _doubled(self, record: str) -> list[Field]:
+        """Where a quote is written as two of them: every other part between quotes is quoted, and an empty one that
+        is not stands for a quote."""
+        null, quote, delimiter = self._null, self._quote, self._delimiter
+        parts = record.split(quote)
+        last = len(parts) - 1
+        if last % 2:
+            raise sql_error("22P04", "unterminated CSV quoted field")
+        found: list[Field] = []
+        field = ""
+        quoted = False
+        for at, part in enumerate(parts):
+            if at % 2:
+                field += part
+                quoted = True
+            elif delimiter in part:
+                head, *others = part.split(delimiter)
+                field += head
+                found.append(None if not quoted and field == null else field)
+                field = others.pop()
+                quoted = False
+                found += [None if other == null else other for other in others]
+            elif part or at in (0, last):
+                field += part
+            else:
+                field += quote
+        found.append(None if not quoted and field == null else field)
+        return found
+
+    def _escaped(self, record: str) -> list[Field]:
+        """Where quotes have an escape character of their own."""
+        null, escape = self._null, self._escape
+        found: list[Field] = []
+        field = ""
+        quoted = False
+        at = 0
+        for part in self._part.finditer(record):
+            if part.start() != at:
+                break
+            at = part.end()
+            kind = part.lastindex
+            if kind == 1:
+                field += part[1]
+            elif kind == 2:
+                inner = part[2]
+                if escape in inner:
+                    inner = self._escape_in_quotes.sub(r"\1", inner)
+                field = field + inner if field else inner
+                quoted = True
+            else:
+                found.append(None if not quoted and field == null else field)
+                field = ""
+                quoted = False
+        if at != len(record):
+            raise sql_error("22P04", "unterminated CSV quoted field")
+        found.append(None if not quoted and field == null else field)
+        return found

@@ -1,0 +1,304 @@
+"""Characters as they arrive to records: the lines of COPY data, without their ends.
+
+A file's first line end decides how all its lines end: LF, CR or CRLF. Another one outside of escapes and quotes is an
+error, as is anything after the end marker on its line. Whole pieces are split at once; only one with something special
+is looked at line by line, and nothing is looked at again when more of a long record arrives.
+
+Both splitters give the records that a piece completes. `error` is what comes after them, `ended` that the end marker
+did; either way nothing more is to be fed.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, Protocol
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.commands.copy.layout import Layout
+
+LINE_END: Final = re.compile(r"\r\n|\r|\n")
+_EVENT: Final = re.compile(r"\\.|\r\n|\r|\n", re.DOTALL)
+"""What may end a line of the text format, or hide its end."""
+_END_STYLE: Final = "end-of-copy marker does not match previous newline style"
+
+
+class Splitter(Protocol):
+    """Either of the two."""
+
+    line_end: str
+    ended: bool
+    error: SqlError | None
+
+    def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
+        """The records completed by more text; with `last` also one without a line end. `broken`: what comes next
+        cannot be read, and an error before it in the open record is found first."""
+
+    def unfinished(self) -> str:
+        """What has been read of the record that is not complete, or in which the error was found."""
+
+
+def _stray(char: str, csv: bool) -> SqlError:
+    name, letter = ("carriage return", "r") if char == "\r" else ("newline", "n")
+    if csv:
+        hint = f"Use quoted CSV field to represent {name}."
+        return sql_error("22P04", f"unquoted {name} found in data", hint=hint)
+    return sql_error("22P04", f"literal {name} found in data", hint=f'Use "\\{letter}" to represent {name}.')
+
+
+def _has_stray(text: str, end: str, ends: int) -> bool:
+    """Whether a text with so many line ends has other characters of line ends."""
+    if end == "\r\n":
+        return text.count("\r") != ends or text.count("\n") != ends
+    return ("\n" if end == "\r" else "\r") in text
+
+
+def _other_style(rest: str, end: str) -> bool:
+    """Whether an end marker is followed by another line end than the file's."""
+    return rest[:2] == "\r\r" if end == "\r\n" else rest[:1] in ("\r", "\n")
+
+
+class TextSplitter:
+    """The text format: a backslash before a line end makes it data, and `\\.` ends the data."""
+
+    def __init__(self) -> None:
+        self.ended = False
+        self.error: SqlError | None = None
+        self.line_end = ""
+        self._held = ""
+        """The start of an escape or of CRLF."""
+        self._open: list[str] = []
+        """The pieces of the record that is not complete."""
+        self._special = False
+        """There may be an end marker or another line end in them."""
+
+    def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
+        """The records completed by more text; with `last` also one without a line end. `broken`: what comes next
+        cannot be read, and an error before it in the open record is found first."""
+        text, self._held = self._held + text, ""
+        if not last and not broken:
+            whole = _whole_escapes(text)
+            text, self._held = text[:whole], text[whole:]
+        if not self.line_end:
+            self.line_end = next((m[0] for m in _EVENT.finditer(text) if m[0][0] != "\\"), "")
+        lines = text.split(self.line_end) if self.line_end else [text]
+        escaped = "\\" + self.line_end[:1] in text
+        special = (
+            "\\." in text
+            or (escaped and self.line_end == "\r\n")
+            or (bool(self.line_end) and _has_stray(text, self.line_end, len(lines) - 1))
+        )
+        self._special = special or self._special
+        records = self._joined(lines, escaped)
+        if self._special and records:
+            records = self._checked(records)
+            self._special = special
+        if (last or broken) and self.error is None and not self.ended:
+            rest = self._checked(["".join(self._open)], closed=False)
+            records += rest if last else []
+        return records
+
+    def unfinished(self) -> str:
+        """What has been read of the record that is not complete, or in which the error was found."""
+        return "".join(self._open)
+
+    def _joined(self, lines: list[str], escaped: bool) -> list[str]:
+        """Complete records; what follows the last one stays open."""
+        rest = lines.pop()
+        if escaped:
+            records = []
+            for line in lines:
+                self._open.append(line)
+                if (len(line) - len(line.rstrip("\\"))) % 2:
+                    self._open.append(self.line_end)
+                else:
+                    records.append("".join(self._open))
+                    self._open.clear()
+        else:
+            records = lines
+            if records and self._open:
+                records[0] = "".join(self._open) + records[0]
+                self._open.clear()
+        if rest:
+            self._open.append(rest)
+        return records
+
+    def _checked(self, records: list[str], closed: bool = True) -> list[str]:
+        """The records before the end marker or an error."""
+        for at, record in enumerate(records):
+            if "\\." not in record and "\r" not in record and "\n" not in record:
+                continue
+            for event in _EVENT.finditer(record):
+                before = record[: event.start()]
+                if event[0] == "\\.":
+                    self.ended = True
+                    self.error = self._marker_error(record[event.end() :], closed)
+                    self._open = [before]
+                    return records[:at] + ([before] if before and self.error is None else [])
+                if event[0][0] != "\\":
+                    self.error = _stray(event[0][0], csv=False)
+                    self._open = [before]
+                    return records[:at]
+        return records if closed or records[0] else []
+
+    def _marker_error(self, rest: str, closed: bool) -> SqlError | None:
+        """What is wrong with an end marker, by the rest of its line."""
+        if rest[:1] == "\n" or _other_style(rest, self.line_end):
+            return sql_error("22P04", _END_STYLE)
+        return sql_error("22P04", "end-of-copy marker corrupt") if rest or not closed else None
+
+
+def _whole_escapes(text: str) -> int:
+    """Up to where a piece holds whole escapes and line ends."""
+    end = len(text) - text.endswith("\r")
+    backslashes = end - len(text[:end].rstrip("\\"))
+    return end - backslashes % 2
+
+
+class CsvSplitter:
+    """The csv format: line ends within quotes are data, and `\\.` ends it where it is a whole line."""
+
+    def __init__(self, layout: Layout) -> None:
+        self.ended = False
+        self.error: SqlError | None = None
+        self._quote = layout.quote
+        self._escape = layout.escape
+        self._breaks = re.compile(
+            f"{quoted_part(layout)}|(?P<stray>[\\r\\n])|(?P<open>{re.escape(layout.quote)})"
+        )
+        self._within = within_quotes(layout)
+        self.line_end = ""
+        self._held = ""
+        self._open: list[str] = []
+        self._state = 0
+        """After what has been read: 0 outside of quotes, 1 within, 2 within and after an escape character."""
+        self._special = False
+
+    def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
+        """The records completed by more text; with `last` also one without a line end. `broken`: what comes next
+        cannot be read, and an error before it in the open record is found first."""
+        text, self._held = self._held + text, ""
+        if not last and not broken and text.endswith("\r"):
+            text, self._held = text[:-1], "\r"
+        records: list[str] = []
+        if not self.line_end:
+            text = self._first(text, records)
+        if self.line_end:
+            self._rest(text, records)
+        if (last or broken) and self._open and self.error is None and not self.ended:
+            record = "".join(self._open)
+            # an open quote is the error of whoever takes the record apart, and `\.` without a line end is data
+            rest = [record] if record == "\\." else self._checked([record])
+            records += rest if last else []
+        return records
+
+    def unfinished(self) -> str:
+        """What has been read of the record that is not complete, or in which the error was found."""
+        return "".join(self._open)
+
+    def _first(self, text: str, records: list[str]) -> str:
+        """Find the end of the first record, which decides how lines end; the text after it."""
+        at = 0
+        for found in LINE_END.finditer(text):
+            self._read(text[at : found.start()])
+            at = found.end()
+            if not self._state:
+                self.line_end = found[0]
+                records += self._checked(["".join(self._open)])
+                self._open.clear()
+                return text[at:]
+            self._open.append(found[0])
+            self._state = 1
+        self._read(text[at:])
+        return ""
+
+    def _rest(self, text: str, records: list[str]) -> None:
+        if self.ended or self.error is not None:
+            return
+        lines = text.split(self.line_end)
+        special = _has_stray(text, self.line_end, len(lines) - 1)
+        self._special = special or self._special
+        rest = lines.pop()
+        if self._state or self._quote in text:
+            complete = []
+            for line in lines:
+                self._read(line)
+                if self._state:
+                    self._open.append(self.line_end)
+                    self._state = 1
+                else:
+                    complete.append("".join(self._open))
+                    self._open.clear()
+        else:
+            complete = lines
+            if complete and self._open:
+                complete[0] = "".join(self._open) + complete[0]
+                self._open.clear()
+        self._read(rest)
+        if complete and (self._special or "\\." in complete):
+            complete = self._checked(complete)
+            self._special = special
+        records += complete
+
+    def _read(self, text: str) -> None:
+        """Take text without line ends that count into the open record, and follow its quotes."""
+        if not text:
+            return
+        self._open.append(text)
+        quote = self._quote
+        if quote == self._escape:
+            self._state ^= text.count(quote) & 1
+            return
+        state, at = self._state, 0
+        if state == 2:
+            at = int(text[0] in (quote, self._escape))
+            state = 1
+        while True:
+            if state == 0:
+                at = text.find(quote, at) + 1
+                if not at:
+                    break
+                state = 1
+            found = self._within.search(text, at)
+            if found is None:
+                break
+            at = found.end()
+            if found[0] == quote:
+                state = 0
+            elif found[0] == self._escape and at == len(text):
+                state = 2
+                break
+        self._state = state
+
+    def _checked(self, records: list[str]) -> list[str]:
+        """The records before the end marker or an error."""
+        for at, record in enumerate(records):
+            if record == "\\.":
+                self.ended = True
+                return records[:at]
+            if record[:2] == "\\." and _other_style(record[2:4], self.line_end):
+                self.error = sql_error("22P04", _END_STYLE)
+                self._open = []
+                return records[:at]
+            if "\r" in record or "\n" in record:
+                for part in self._breaks.finditer(record):
+                    if part["open"]:
+                        break
+                    if part["stray"]:
+                        self.error = _stray(part[0], csv=True)
+                        self._open = [record[: part.start()]]
+                        return records[:at]
+        return records
+
+
+def within_quotes(layout: Layout) -> re.Pattern[str]:
+    """What matters within quotes: an escape with what it escapes, or the closing quote."""
+    quote, escape = re.escape(layout.quote), re.escape(layout.escape)
+    return re.compile(f"{escape}[{escape}{quote}]?|{quote}")
+
+
+def quoted_part(layout: Layout) -> str:
+    """A quoted part of a field, as a regular expression; its group is what stands between the quotes."""
+    quote, escape = re.escape(layout.quote), re.escape(layout.escape)
+    if quote == escape:
+        return f"{quote}((?>[^{quote}]++|{quote}{quote})*+){quote}"
+    return f"{quote}((?>[^{quote}{escape}]++|{escape}[{escape}{quote}]?+)*+){quote}"

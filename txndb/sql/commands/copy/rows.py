@@ -1,0 +1,164 @@
+"""COPY data to rows of values: a whole column at a time, and one by one where something is wrong.
+
+An error tells the line of the file it is about, counted as an editor counts: a line break within a value counts too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.sql import types
+from txndb.sql.commands.copy.columns import column_parser
+from txndb.sql.commands.copy.fields import CsvFields, Field, Fields, TextFields
+from txndb.sql.commands.copy.layout import Layout
+from txndb.sql.commands.copy.records import CsvSplitter, Splitter, TextSplitter
+from txndb.sql.executor.codegen import Row
+from txndb.sql.types.encodings import Decoder
+
+SHOWN_BYTES_MAX: Final = 100
+
+
+class ReadRows:
+    """Rows that were read and not written yet, and the records they came from."""
+
+    def __init__(self, table: str, *, binary: bool = False) -> None:
+        self.table = table
+        self.binary = binary
+        """Whether the records have no text to show."""
+        self.rows: list[Row] = []
+        self.records: list[str] = []
+        self.lines_before = 0
+        self.line_break = "\n"
+
+    def clear(self, count: int) -> None:
+        """Forget the first rows."""
+        self.lines_before = self._line(count - 1)
+        del self.rows[:count], self.records[:count]
+
+    def _line(self, at: int) -> int:
+        """The number of the last line of a row's record."""
+        return self.lines_before + at + 1 + "".join(self.records[: at + 1]).count(self.line_break)
+
+    def place(self, at: int) -> str:
+        """Where a row stands, as an error's context."""
+        return f"COPY {self.table}, line {self._line(at)}"
+
+    def place_with_text(self, at: int) -> str:
+        """Where a row stands, and its record."""
+        return self.place(at) if self.binary else f"{self.place(at)}: {shown(self.records[at])}"
+
+    def place_next(self, record: str) -> str:
+        """Where the record after those of the batch stands."""
+        line = self._line(len(self.records) - 1) + 1 + record.count(self.line_break)
+        return f"COPY {self.table}, line {line}"
+
+
+def shown(text: str) -> str:
+    """A text as an error's context quotes it: its first hundred bytes."""
+    data = text.encode()
+    if len(data) > SHOWN_BYTES_MAX:
+        text = data[:SHOWN_BYTES_MAX].decode(errors="ignore") + "..."
+    return f'"{text}"'
+
+
+class RowReader:
+    """Pieces of data to rows for the columns of one COPY."""
+
+    def __init__(
+        self,
+        layout: Layout,
+        columns: Sequence[str],
+        column_types: Sequence[types.SqlType],
+        env: types.EvalContext,
+    ) -> None:
+        self._layout = layout
+        self._names = columns
+        self._env = env
+        self._decoder = Decoder(layout.encoding)
+        self._splitter: Splitter = CsvSplitter(layout) if layout.csv else TextSplitter()
+        self._fields: Fields = CsvFields(layout) if layout.csv else TextFields(layout)
+        self._parsers = [types.text_parser(t) for t in column_types]
+        self._column_parsers = [column_parser(t, p) for t, p in zip(column_types, self._parsers, strict=True)]
+        self._header = bool(layout.header)
+
+    def feed(self, piece: bytes, batch: ReadRows, *, last: bool = False) -> None:
+        """Add the rows that a piece completes to the batch. An error comes after the rows before it were added."""
+        decoder, splitter = self._decoder, self._splitter
+        if splitter.ended:
+            return
+        text = decoder.feed(piece, last=last)
+        broken = decoder.error is not None
+        records = splitter.feed(text, last=last and not broken, broken=broken)
+        if splitter.line_end == "\r":
+            batch.line_break = "\r"
+        error = splitter.error or (None if splitter.ended else decoder.error)
+        if self._header and (records or (error is None and (last or splitter.ended))):
+            self._header = False
+            self._take_header(records.pop(0) if records else "", batch)
+        if records:
+            self._take(records, batch)
+        if error is not None:
+            error.context = batch.place_next(splitter.unfinished())
+            raise error
+
+    def _take_header(self, record: str, batch: ReadRows) -> None:
+        if self._layout.header == "match":
+            try:
+                self._match(self._fields.names(record))
+            except SqlError as error:
+                error.context = f"{batch.place_next(record)}: {shown(record)}"
+                raise
+        batch.lines_before += 1 + record.count(batch.line_break)
+
+    def _match(self, found: list[Field]) -> None:
+        """22P04 unless the header names the columns."""
+        expected = len(self._names)
+        if len(found) != expected:
+            message = f"wrong number of fields in header line: got {len(found)}, expected {expected}"
+            raise sql_error("22P04", message)
+        for number, (field, name) in enumerate(zip(found, self._names, strict=True), 1):
+            if field != name:
+                got = f'null value ("{self._layout.null}")' if field is None else f'"{field}"'
+                message = f'column name mismatch in header line field {number}: got {got}, expected "{name}"'
+                raise sql_error("22P04", message)
+
+    def _take(self, records: list[str], batch: ReadRows) -> None:
+        env = self._env
+        with suppress(TxndbError):  # found again below, with its place
+            columns = self._fields.columns(records, len(self._names)) if self._names else None
+            if columns is not None:
+                values = [parse(c, env) for parse, c in zip(self._column_parsers, columns, strict=True)]
+                batch.rows += zip(*values, strict=True)
+                batch.records += records
+                return
+        for record in records:
+            row = self._row(record, batch)
+            batch.rows.append(row)
+            batch.records.append(record)
+
+    def _row(self, record: str, batch: ReadRows) -> Row:
+        """One row; errors in the order in which PostgreSQL finds them."""
+        column = ""
+        field: Field = None
+        try:
+            found = self._fields.fields(record) if self._names or record else []
+            if len(found) > len(self._names):
+                raise sql_error("22P04", "extra data after last expected column")
+            row = []
+            for name, field, parse in zip(self._names, found, self._parsers, strict=False):
+                column = name
+                row.append(None if field is None else parse(field, self._env))
+            column = ""
+            if len(found) < len(self._names):
+                raise sql_error("22P04", f'missing data for column "{self._names[len(found)]}"')
+        except TxndbError as error:
+            error.context = batch.place_next(record)
+            if column:
+                error.context += f", column {column}: {'null input' if field is None else shown(field)}"
+            else:
+                error.context += f": {shown(record)}"
+            raise
+        return tuple(row)

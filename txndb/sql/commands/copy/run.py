@@ -1,0 +1,367 @@
+"""COPY FROM STDIN and TO STDOUT.
+
+COPY FROM is one INSERT in batches: the lines of each batch are parsed, checked and buffered together, all in one
+transaction (the block's, or one of its own that commits at the end). What it read cannot be asked for again, so a
+lost transaction is 40001 to the client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+from msgspec.structs import replace
+
+from txndb.errors import (
+    FeatureNotSupportedError,
+    QueryCanceledError,
+    RetryError,
+    SqlError,
+    TxndbError,
+    sql_error,
+)
+from txndb.sql import types
+from txndb.sql.binder.targets import has_instead, view_as_table
+from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
+from txndb.sql.commands.copy.binary import HEADER, TRAILER, BinaryReader, row_writer
+from txndb.sql.commands.copy.fresh import FreshTable, fresh_table
+from txndb.sql.commands.copy.layout import Layout, layout_of
+from txndb.sql.commands.copy.rows import ReadRows, RowReader
+from txndb.sql.commands.copy.writing import header_line, line_writer
+from txndb.sql.ddl.lookup import find_table, maybe_table, schema_id_of
+from txndb.sql.executor.codegen import Batch, Codegen, batch_project
+from txndb.sql.executor.constraint_queue import settle
+from txndb.sql.executor.dml import Insert
+from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.table import column_type
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Call, Col, Param, transform
+from txndb.sql.plan.physical import ConstantRows, InsertPlan
+from txndb.sql.session.api import Result
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+from txndb.sql.session.timeouts import Bound
+
+BATCH_ROWS = 1000
+
+PIECE_BYTES_MAX = 16 * 1024
+"""So much is taken apart at once, in a few milliseconds; then the node's other work has a turn."""
+
+
+async def start_copy(session: Session, node: ast.Copy, block: Block | None) -> Result:
+    """COPY: the result tells the caller to feed or to drain."""
+    if node.direction == "FROM":
+        return await _copy_from(session, node, block)
+    return await _copy_to(session, node, block)
+
+
+# --- FROM
+
+
+async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> Result:
+    if node.where is not None:
+        raise FeatureNotSupportedError("COPY FROM … WHERE is not supported", position=node.pos)
+    assert node.table is not None
+    own = block is None
+    used = block if block is not None else session.transactions.open_copy(read_only=False)
+    try:
+        used.write_txn("COPY FROM")
+        info = session.context.info
+        catalog = await used.noting_catalog()
+        view = catalog.relation(info.database_id, node.table.name, schema_id_of(catalog, info, node.table))
+        table = (
+            view_as_table(view)
+            if isinstance(view, ViewDesc) and has_instead(view, "INSERT")
+            else find_table(catalog, info, node.table)
+        )
+        names = _copied_columns(table, node)
+        row = tuple(ast.Param(index=i) for i in range(1, len(names) + 1))
+        insert = ast.Insert(
+            table=node.table,
+            alias=None,
+            columns=names,
+            column_positions=(0,) * len(names),
+            overriding="SYSTEM",
+            source=ast.Query(body=ast.Values(rows=(row,))),
+            pos=node.pos,
+        )
+        key = f"COPY {node.table} ({', '.join(names)})"
+        _, found = await session.planner.planned(Source(key, node=insert), used)
+        if info.authority(catalog).is_under_policies(table):
+            raise FeatureNotSupportedError(
+                "COPY FROM not supported with row-level security", hint="Use INSERT."
+            )
+        columns = {c.name: column_type(c) for c in table.columns if not c.hidden}
+        layout = layout_of(node, session.context.settings.get("client_encoding"), names, tuple(columns))
+        column_types = [columns[name] for name in names]
+        reader: RowReader | BinaryReader
+        if layout.binary:
+            reader = BinaryReader(names, column_types, session.env)
+        else:
+            reader = RowReader(layout, names, column_types, session.env)
+        batch = ReadRows(table.name, binary=layout.binary)
+        return Result("COPY", copy=CopyFrom(session, used, own, found, reader, batch, len(names)))
+    except BaseException:
+        if own:
+            await used.rollback()
+        raise
+
+
+def _copied_columns(table: TableDesc, node: ast.Copy) -> tuple[str, ...]:
+    """The columns of the data: those named, or all that are not generated."""
+    for name in node.columns:
+        column = table.column(name)
+        if column is not None and column.generated is not None:
+            detail = "Generated columns cannot be used in COPY."
+            raise sql_error("42P10", f'column "{name}" is a generated column', detail=detail)
+    return node.columns or tuple(c.name for c in table.columns if not c.hidden and c.generated is None)
+
+
+class CopyFrom:
+    """Takes the data."""
+
+    def __init__(
+        self,
+        session: Session,
+        block: Block,
+        own: bool,
+        found: Executable,
+        reader: RowReader | BinaryReader,
+        batch: ReadRows,
+        column_count: int,
+    ) -> None:
+        self.session = session
+        self.since_s = asyncio.get_running_loop().time()
+        self.block = block
+        self.own = own
+        self.then: Callable[[], Awaitable[None]] | None = None
+        self.reader = reader
+        self.batch = batch
+        self.column_count = column_count
+        """Number of columns of a line."""
+        self.binary = batch.binary
+        assert isinstance(found.operator, Insert)
+        self.insert = found.operator
+        self.stored = _stored_rows(found)
+        table = found.operator.codec.table
+        self.found = found
+        self.settles_last = (
+            table.id in table.referenced_by or bool(table.strategy) or table.referenced_above or found.calls
+        )
+        """A row may refer to a later one, and AFTER triggers see them all."""
+        self.count = 0
+        self.fresh: FreshTable | None = None
+        assert block.catalog is not None
+        self.x = session.context.exec_context(block, block.catalog, ())
+
+    def bound(self) -> Bound | None:
+        """How long the next data may take to come, and the error to end with."""
+        return self.session.guard.running_bound(self.since_s)
+
+    async def write(self, chunk: bytes) -> None:
+        """Take a chunk; errors end the COPY and fail its transaction."""
+        await self._guarded(self._take(chunk))
+
+    async def _guarded(self, work: Awaitable[None]) -> None:
+        try:
+            await self.session.guard.run(work, self.since_s)
+        except BaseException:
+            self._stop_sending()
+            if self.own:
+                await self.block.rollback()  # an interruption came from outside: nobody else would
+            raise
+
+    async def _take(self, chunk: bytes, last: bool = False) -> None:
+        batch = self.batch
+        try:
+            for start in range(0, len(chunk) or 1, PIECE_BYTES_MAX):
+                try:
+                    self.reader.feed(chunk[start : start + PIECE_BYTES_MAX], batch, last=last)
+                except TxndbError:
+                    if not self.found.calls:  # a trigger may mend what is wrong
+                        await self.found.enter(self.x, self._check)
+                    raise
+                while len(batch.rows) >= BATCH_ROWS or (last and batch.rows):
+                    await self.found.enter(self.x, self._flush)
+                    await asyncio.sleep(0)
+        except TxndbError as error:
+            raise await self._fail(error) from None
+
+    async def _check(self) -> None:
+        """Raise what is wrong with the rows before a wrong one: they come first."""
+        rows = self.batch.rows
+        if rows and (
+            bad := await self.insert.constraints.first_violation(await self.x.call(self.stored, rows), self.x)
+        ):
+            bad[1].context = self.batch.place_with_text(bad[0])
+            raise bad[1]
+
+    async def _flush(self) -> None:
+        batch = self.batch
+        given = batch.rows[:BATCH_ROWS]
+        if not self.count and len(given) == BATCH_ROWS and not self.found.calls:
+            self.fresh = await fresh_table(self.block, self.insert)
+        try:
+            done = await (self.fresh or self.insert).insert(await self.x.call(self.stored, given), self.x)
+        except SqlError as error:
+            if error.row is not None:
+                unique = error.code == "23505"
+                error.context = batch.place(error.row) if unique else batch.place_with_text(error.row)
+            raise
+        self.count += len(given) if done is None else done.count
+        batch.clear(len(given))
+        if self.x.changed is not None and not self.settles_last:
+            await settle(self.x)
+
+    async def finish(self) -> str:
+        """The end of the data: the command tag."""
+        await self._guarded(self._finish())
+        return f"COPY {self.count}"
+
+    async def _finish(self) -> None:
+        await self._take(b"", last=True)
+        try:
+            if self.fresh is not None:
+                await self.fresh.writer.finish()
+            if self.found.calls and not self.count:  # the statement's triggers fire for no row too
+                await self.found.enter(self.x, self._flush)
+            await settle(self.x)
+        except TxndbError as error:
+            raise await self._fail(error) from None
+        if self.own:
+            await self.session.transactions.commit(self.block)
+        elif self.then is not None:
+            await self.then()
+
+    async def abort(self, message: str) -> None:
+        """The client gave up, or took too long."""
+        raise await self._fail(QueryCanceledError(f"COPY from stdin failed: {message}"))
+
+    def _stop_sending(self) -> None:
+        if self.fresh is not None:
+            self.fresh.writer.abandon()
+
+    async def _fail(self, error: TxndbError) -> TxndbError:
+        self._stop_sending()
+        if self.own:
+            try:
+                found = await self.block.true_error(error)
+            finally:
+                await self.block.rollback()
+            if found is not error and isinstance(found, RetryError):
+                return RetryError("COPY lost its transaction to a conflict", detail=error.message)
+            return found
+        return await self.session.transactions.failed(error)
+
+
+def _stored_rows(found: Executable) -> Batch:
+    """A function from the values read to rows as the table stores them, with defaults for the columns that the data
+    lacks. The plan is that of one row of parameters; the parameters become columns of the values read, which have
+    the table's types already."""
+    plan = found.plan.root
+    assert isinstance(plan, InsertPlan) and isinstance(plan.source, ConstantRows)
+    cells = []
+    for cell in plan.source.exprs[0]:
+        inner = cell
+        while isinstance(inner, Call) and inner.cast:
+            inner = inner.args[0]
+        plain = Col(inner.type, inner.index) if isinstance(inner, Param) else None
+        cells.append(
+            plain or transform(cell, lambda e: Col(e.type, e.index) if isinstance(e, Param) else None)
+        )
+    count = len(found.param_types)
+    return batch_project(Codegen({at: at for at in range(count)}, 0), cells)
+
+
+# --- TO
+
+
+async def _copy_to(session: Session, node: ast.Copy, block: Block | None) -> Result:
+    query = node.query
+    if query is None:
+        assert node.table is not None
+        targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in node.columns) or (
+            ast.Target(expr=ast.Star()),
+        )
+        with reading(session.services, block) as used:
+            found_table = maybe_table(await used.noting_catalog(), session.context.info, node.table)
+        if found_table is not None and found_table.strategy:
+            message = f'cannot copy from partitioned table "{found_table.name}"'
+            raise sql_error("42809", message, hint="Use COPY (SELECT ...) TO.")
+        if found_table is not None and any(c.generated is not None for c in found_table.columns):
+            copied = _copied_columns(found_table, node)
+            targets = tuple(ast.Target(expr=ast.ColumnRef(parts=(c,))) for c in copied)
+        body = ast.Select(targets=targets, from_=(ast.TableRef(name=replace(node.table, only=True)),))
+        query = ast.Query(body=body, pos=node.pos)
+    if not isinstance(query, ast.Query):
+        raise FeatureNotSupportedError("COPY of a data-changing statement", position=node.pos)
+    statement_block = session.transactions.open_copy(read_only=True) if block is None else block
+    try:
+        # planned under no text of its own: the syntax alone says what it is
+        _, found = await session.planner.planned(Source(repr(query), node=query), statement_block)
+        if found.plan.as_of is not None:
+            raise FeatureNotSupportedError("COPY of a query AS OF SYSTEM TIME", position=node.pos)
+        names = [c.name for c in found.output or ()]
+        catalog = await statement_block.current_catalog()
+        table = None if node.table is None else maybe_table(catalog, session.context.info, node.table)
+        known = names if table is None else [c.name for c in table.columns if not c.hidden]
+        layout = layout_of(node, session.context.settings.get("client_encoding"), names, known)
+    except BaseException:
+        if block is None:
+            statement_block.release()
+        raise
+    return Result("COPY", copy=CopyTo(session, layout, statement_block, block is None, found))
+
+
+class CopyTo:
+    """Gives the data."""
+
+    def __init__(self, session: Session, layout: Layout, block: Block, own: bool, found: Executable) -> None:
+        self.session = session
+        self.since_s = asyncio.get_running_loop().time()
+        self.layout = layout
+        self.binary = layout.binary
+        self.block = block
+        self.own = own
+        self.then: Callable[[], Awaitable[None]] | None = None
+        self.found = found
+        self.tag = "COPY 0"
+
+    @property
+    def column_count(self) -> int:
+        """Number of columns of a line."""
+        return len(self.found.output or ())
+
+    async def __aiter__(self) -> AsyncIterator[list[bytes]]:
+        session, block = self.session, self.block
+        output = self.found.output or ()
+        if self.binary:
+            lines = row_writer([c.type for c in output], session.env)
+        else:
+            lines = line_writer(self.layout, [types.text_formatter(c.type, session.env) for c in output])
+        count, start = 0, HEADER if self.binary else b""
+        assert block.catalog is not None
+        x = session.context.exec_context(block, block.catalog, self.found.parameters(()))
+        try:
+            if self.layout.header:
+                yield [header_line(self.layout, [c.name for c in output])]
+            stream = self.found.stream(x, to_the_end=True)
+            while (batch := await session.guard.run(anext(stream, None), self.since_s)) is not None:
+                block.check_lease()
+                count += len(batch)
+                written = lines(batch)
+                if start and written:  # the header goes with the first row
+                    written[0], start = start + written[0], b""
+                yield written
+            block.check_lease()
+            if self.binary:
+                yield [start + TRAILER]
+        except TxndbError as error:
+            raise await session.transactions.failed(await block.true_error(error)) from None
+        finally:
+            if self.own:
+                block.release()
+        if self.then is not None:
+            await session.guard.run(self.then(), self.since_s)
+        self.tag = f"COPY {count}"

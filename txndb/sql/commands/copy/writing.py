@@ -1,0 +1,87 @@
+"""Rows to the lines of COPY TO, byte for byte as PostgreSQL writes them: a column of many rows at a time."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from txndb.sql.commands.copy.layout import Layout
+from txndb.sql.executor.codegen import Row
+from txndb.sql.types.encodings import encode
+
+Formatter = Callable[[Any], str]
+"""A value's text."""
+ColumnWriter = Callable[[list[str]], list[str]]
+"""The texts of a column as fields of the data."""
+
+_LETTERS: Final = {"\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v", "\\": "\\\\"}
+
+
+def line_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[Sequence[Row]], list[bytes]]:
+    """A function that gives the line of each row."""
+    writers = _writers(layout, layout.force_quote, len(formatters))
+    null, delimiter, encoding = layout.null, layout.delimiter, layout.encoding
+
+    def fields(column: Sequence[Any], format_: Formatter, write: ColumnWriter) -> list[str]:
+        if None not in column:
+            return write(list(map(format_, column)))
+        written = iter(write([format_(value) for value in column if value is not None]))
+        return [null if value is None else next(written) for value in column]
+
+    def lines(rows: Sequence[Row]) -> list[bytes]:
+        if not formatters:
+            return [b"\n"] * len(rows)
+        columns = map(fields, zip(*rows, strict=True), formatters, writers)
+        return [encode(delimiter.join(row) + "\n", encoding) for row in zip(*columns, strict=True)]
+
+    return lines
+
+
+def header_line(layout: Layout, names: Sequence[str]) -> bytes:
+    """The columns' names as a line; FORCE_QUOTE does not concern it."""
+    writers = _writers(layout, (False,) * len(names), len(names))
+    line = layout.delimiter.join(write([name])[0] for write, name in zip(writers, names, strict=True))
+    return encode(line + "\n", layout.encoding)
+
+
+def _writers(layout: Layout, force_quote: Sequence[bool], count: int) -> list[ColumnWriter]:
+    if not layout.csv:
+        return [_text_column(layout.delimiter)] * count
+    return [_csv_column(layout, force, count == 1) for force in force_quote]
+
+
+def _text_column(delimiter: str) -> ColumnWriter:
+    escapes = {**_LETTERS, delimiter: _LETTERS.get(delimiter, "\\" + delimiter)}
+    special = re.compile("[" + "".join(map(re.escape, escapes)) + "]")
+
+    def escaped(found: re.Match[str]) -> str:
+        return escapes[found[0]]
+
+    def write(texts: list[str]) -> list[str]:
+        if special.search("".join(texts)) is None:
+            return texts
+        return [special.sub(escaped, text) for text in texts]
+
+    return write
+
+
+def _csv_column(layout: Layout, force: bool, single: bool) -> ColumnWriter:
+    null, quote, escape = layout.null, layout.quote, layout.escape
+    special = re.compile("[\r\n" + re.escape(layout.delimiter) + re.escape(quote) + "]")
+    alone = {null, "\\."} if single else {null}
+    """Texts that mean something else without quotes: NULL, and on a line of its own the end of the data."""
+
+    def quoted(text: str) -> str:
+        if escape != quote:
+            text = text.replace(escape, escape + escape)
+        return quote + text.replace(quote, escape + quote) + quote
+
+    def write(texts: list[str]) -> list[str]:
+        if force:
+            return list(map(quoted, texts))
+        if special.search("".join(texts)) is None and alone.isdisjoint(texts):
+            return texts
+        return [quoted(text) if text in alone or special.search(text) else text for text in texts]
+
+    return write

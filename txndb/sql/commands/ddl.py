@@ -1,0 +1,204 @@
+"""DDL in a session: in its transaction, or in one of its own that is replayed while it loses. SPLIT AT and VACUUM."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID
+from txndb.sql.commands.concurrent_index import Building, ddl_context
+from txndb.sql.commands.options import must_know_options
+from txndb.sql.ddl.context import Outcome
+from txndb.sql.ddl.dispatch import run_ddl
+from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.ddl.lookup import find_table
+from txndb.sql.ddl.spans import span_of, split_keys
+from txndb.sql.executor.constraint_queue import settle
+from txndb.sql.parse import ast
+from txndb.sql.parse.acltree import (
+    AlterRole,
+    ChangeOwned,
+    CreateRole,
+    DefaultPrivileges,
+    DropRole,
+    Grant,
+    GrantRole,
+    Policy,
+)
+from txndb.sql.parse.keywords import words
+from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
+from txndb.sql.parse.routinetree import (
+    AlterComposite,
+    AlterDomain,
+    AlterRoutine,
+    AlterTrigger,
+    AlterView,
+    CreateAggregate,
+    CreateComposite,
+    CreateRoutine,
+    CreateTrigger,
+    DropRoutine,
+    DropTrigger,
+)
+from txndb.sql.routines.ddl import before_truncate, run_with_functions
+from txndb.sql.session.api import Result
+from txndb.sql.session.audit import audit_line
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+
+
+async def run_ddl_statement(
+    session: Session, node: ast.Statement, source: Source, params: Any, block: Block | None
+) -> Result:
+    """CREATE, DROP, ALTER, TRUNCATE."""
+    if isinstance(node, ast.CreateTable | ast.CreateTableAs):
+        session.temporary.on_commit.pop(node.name.name, None)
+        if node.persistence == "TEMPORARY" and node.on_commit in ("DROP", "DELETE ROWS"):
+            session.temporary.on_commit[node.name.name] = node.on_commit
+            session.transactions.before_commit = session.temporary.before_commit
+    if block is not None:
+        return Result((await _ddl_in(session, node, source, block, params)).tag)
+    # An older user of what it changes may wound it with each renewal of its lease: all of that is one wait for a lock.
+    wait_us = session.context.waits.lock_us or session.services.kv.limits.lock_wait_us
+    outcome = await session.transactions.autocommit(
+        lambda own: _ddl_in(session, node, source, own), lock_wait_us=wait_us
+    )
+    for table_id, index_id in outcome.unbuilt:
+        await Building(session, table_id, index_id).run(wait_us)
+    return Result(outcome.tag)
+
+
+async def _ddl_in(
+    session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Any] = ()
+) -> Outcome:
+    context = partial(ddl_context, session, block, WORDS.get(type(node), "DDL"))
+    c, fired = await context(), None
+    if source.variables is not None and isinstance(node, ast.CreateTableAs):
+        c.variables, c.param_types, c.x.params = source.variables, source.param_types, params
+    if c.catalog.has_functions and isinstance(node, ast.Truncate):
+        fired, c = await before_truncate(c, node), await context()
+    outcome = await (run_with_functions if c.catalog.has_functions else run_ddl)(c, node)
+    for severity, code, message in outcome.notices:
+        session.notice(severity, code, message)
+    if outcome.catalog is not None:
+        block.set_catalog(outcome.catalog)
+        block.garbage += outcome.garbage
+        block.audited += (audit_line(session.context, source.text),)
+    if fired is not None:
+        await settle(fired)
+    return outcome
+
+
+WORDS: dict[type, str] = {
+    ast.CreateTable: "CREATE TABLE",
+    ast.CreateIndex: "CREATE INDEX",
+    ast.Drop: "DROP",
+    ast.AlterTable: "ALTER TABLE",
+    ast.Truncate: "TRUNCATE TABLE",
+    ast.CreateDatabase: "CREATE DATABASE",
+    ast.CreateExtension: "CREATE EXTENSION",
+    ast.CreateSchema: "CREATE SCHEMA",
+    ast.CreateEnum: "CREATE TYPE",
+    ast.CreateDomain: "CREATE DOMAIN",
+    ast.AlterEnum: "ALTER TYPE",
+    ast.CreateView: "CREATE VIEW",
+    ast.CreateTableAs: "CREATE TABLE AS",
+    ast.CreateSequence: "CREATE SEQUENCE",
+    ast.AlterSequence: "ALTER SEQUENCE",
+    ast.Refresh: "REFRESH MATERIALIZED VIEW",
+    ast.Comment: "COMMENT",
+}
+OBJECT_STATEMENTS = (
+    CreateRole,
+    AlterRole,
+    DropRole,
+    GrantRole,
+    Grant,
+    DefaultPrivileges,
+    ChangeOwned,
+    Policy,
+    CreateAggregate,
+    CreateStatistics,
+    ChangeStatistics,
+    CreateRoutine,
+    AlterRoutine,
+    DropRoutine,
+    CreateTrigger,
+    AlterTrigger,
+    DropTrigger,
+    CreateComposite,
+    AlterComposite,
+    AlterDomain,
+    AlterView,
+    ast.Reindex,
+    ast.CreateDomain,
+    ast.CreateEnum,
+    ast.AlterEnum,
+    ast.CreateExtension,
+    ast.CreateSchema,
+    ast.CreateView,
+    ast.CreateTableAs,
+    ast.CreateSequence,
+    ast.AlterSequence,
+    ast.Refresh,
+    ast.Comment,
+    ast.Rename,
+    ast.Owner,
+)
+"""What defines things that are no tables."""
+
+
+def splits(node: ast.Statement) -> list[ast.SplitAt]:
+    return [a for a in node.actions if isinstance(a, ast.SplitAt)] if isinstance(node, ast.AlterTable) else []
+
+
+async def alter(
+    session: Session, node: ast.AlterTable, source: Source, p: Any, block: Block | None
+) -> Result:
+    """ALTER TABLE or INDEX; SPLIT AT changes no descriptor, but ranges."""
+    if not splits(node):
+        return await run_ddl_statement(session, node, source, p, block)
+    if len(splits(node)) != len(node.actions):
+        raise FeatureNotSupportedError("SPLIT AT cannot be combined with other actions", position=node.pos)
+    with reading(session.services, block) as used:
+        catalog = await used.noting_catalog()
+        x = session.context.exec_context(used, catalog, p)
+        keys = split_keys(catalog, session.context.info, session.services.virtual, node, x)
+        _, start, end = span_of(catalog, session.context.info, node.table, node.kind)
+    admin = session.services.admin
+    if splits(node)[0].undo:
+        await admin.control.loosen(
+            keys or [one.start for one in await admin.ranges(start, end) if one.start >= start]
+        )
+    else:
+        for key in keys:
+            await admin.split(key)
+    return Result("ALTER TABLE" if node.kind == "TABLE" else "ALTER INDEX")
+
+
+async def vacuum(session: Session, node: Any, _s: Source, _p: Any, block: Block | None) -> Result:
+    """VACUUM and ANALYZE."""
+    vacuum = isinstance(node, ast.Vacuum)
+    with reading(session.services, block) as used:
+        catalog = await used.noting_catalog()
+        must_know_options("VACUUM" if vacuum else "ANALYZE", node.options, _VACUUM_OPTIONS)
+        may = session.context.info.authority(catalog)
+        for target in node.targets:
+            table = find_table(catalog, session.context.info, target.table)
+            if not (may.owns(table) or may.acts_for(DATABASE_OWNER_ID)):
+                session.notice("WARNING", "01000", f'skipping "{table.name}": it is another role\'s')
+            for name in target.columns:
+                if table.column(name) is None:
+                    raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
+    if vacuum and block is None and may.superuser:
+        await collect_garbage(session.services.kv, on_emptied=session.services.admin.on_emptied)
+    return Result("VACUUM" if vacuum else "ANALYZE")
+
+
+_VACUUM_OPTIONS = words(
+    """full freeze verbose analyze disable_page_skipping skip_locked index_cleanup process_toast truncate parallel
+    buffer_usage_limit"""
+)

@@ -1,0 +1,223 @@
+"""Statements that are not planned: transaction control, settings, DDL, prepared statements, COPY, EXPLAIN, SHOW."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
+
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, words_of
+from txndb.sql.bridge import bridged
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
+from txndb.sql.commands import backup, cluster
+from txndb.sql.commands.calls import run_routine
+from txndb.sql.commands.constraints import set_constraints
+from txndb.sql.commands.copy.run import start_copy
+from txndb.sql.commands.ddl import OBJECT_STATEMENTS, WORDS, alter, run_ddl_statement, splits, vacuum
+from txndb.sql.commands.explain import explain_columns, explain_statement
+from txndb.sql.commands.lock import lock_tables
+from txndb.sql.commands.prepare import (
+    close,
+    deallocate,
+    declare,
+    discard,
+    execute,
+    fetch,
+    listen,
+    notify,
+    prepare,
+)
+from txndb.sql.commands.settings import alter_settings, reset_setting, set_setting, show_setting
+from txndb.sql.commands.show import objects_columns, ranges_columns, show_objects, show_ranges
+from txndb.sql.commands.transactions import (
+    begin,
+    commit,
+    release,
+    rollback,
+    rollback_to,
+    savepoint,
+    set_transaction,
+)
+from txndb.sql.parse import ast
+from txndb.sql.parse.backuptree import BackupStatement
+from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
+from txndb.sql.parse.routinetree import CallProcedure, Do
+from txndb.sql.session.api import ColumnInfo, Result, text_columns
+from txndb.sql.session.audit import audit_line
+from txndb.sql.session.block import Block
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+from txndb.sql.session.settings import display_name
+from txndb.sql.session.statement_kinds import runs_alone
+
+Handler = Callable[[Session, Any, Source, Sequence[object], Block | None], Coroutine[Any, Any, Result]]
+
+
+class UtilityStatements:
+    """Runs them."""
+
+    async def run(
+        self,
+        session: Session,
+        node: ast.Statement,
+        source: Source,
+        params: Sequence[object],
+        block: Block | None,
+    ) -> Result:
+        """Run one; `block` is the open transaction, if any."""
+        handler = _HANDLERS.get(type(node))
+        if handler is None:
+            raise FeatureNotSupportedError(f"{words_of(node)} is not supported yet", position=node.pos)
+        writing = isinstance(node, _WRITING) and not (isinstance(node, ast.Copy) and node.direction == "TO")
+        if writing and block is None and session.context.reads_only:
+            what = WORDS.get(type(node), "COPY FROM")
+            raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
+        if block is not None and (what := runs_alone(node)):
+            raise sql_error("25001", f"{what} cannot run inside a transaction block")
+        if writing and block is not None:
+            await session.runner.settle(block)
+        try:
+            if handler in _FOR_EVERYBODY and not splits(node):
+                work = handler(session, node, source, params, block)
+                return await (work if handler in _WITHOUT_EXPRESSIONS else bridged(work))
+            return await _as_superuser(handler, session, node, source, params, block)
+        except TxndbError as error:
+            if error.code in _UNLOCATED.get(type(node), ()) and not getattr(node, "query", None):
+                error.position = 0  # PostgreSQL gives none here
+            located = isinstance(node, ast.CreateTable) and error.message.startswith(_PLACED)
+            if error.code == "42501" and writing and not located:
+                error.position = 0
+            if isinstance(node, ast.SetParameter) and error.code == "0A000":
+                error.position = node.pos
+            raise
+
+    def columns(self, session: Session, node: ast.Statement) -> tuple[ColumnInfo, ...] | None:
+        """The result columns of a statement that is not planned, for Describe."""
+        match node:
+            case ast.ShowParameter(name="all"):
+                return text_columns("name", "setting", "description")
+            case ast.ShowParameter():
+                return text_columns(display_name(node.name))
+            case ast.Explain():
+                return explain_columns(node)
+            case BackupStatement():
+                return backup.columns(node)
+            case ast.ShowRanges():
+                return ranges_columns(node)
+            case ShowClusterSetting():
+                return cluster.setting_columns(node)
+            case ast.ShowObjects():
+                return objects_columns(node)
+            case ast.Execute():
+                found = session.prepared.find(node.name)
+                return found.columns if found is not None else None
+            case ast.FetchCursor():
+                cursor = session.queries.cursors.get(node.name) or session.queries.portals.get(node.name)
+                return cursor.columns if cursor is not None and not node.move else None
+        return None
+
+
+async def _as_superuser(
+    handler: Handler, session: Session, node: ast.Statement, source: Source, params: Any, block: Block | None
+) -> Result:
+    context = session.context
+    if (
+        context.info.role_id != ROOT_ROLE_ID
+    ):  # who needs no catalogue for it: the cluster may be in need of repair
+        async with context.looking(block) as catalog:
+            context.info.authority(catalog).must_be_superuser("run this statement")
+    result = await handler(session, node, source, params, block)
+    if not result.tag.startswith("SHOW"):
+        session.services.statements.log(audit_line(context, source.text))
+    return result
+
+
+async def _copy(session: Session, node: ast.Copy, source: Source, params: Any, block: Block | None) -> Result:
+    return await start_copy(session, node, block)
+
+
+_HANDLERS: dict[type, Handler] = {
+    ast.Begin: begin,
+    ast.Commit: commit,
+    ast.Rollback: rollback,
+    ast.Savepoint: savepoint,
+    ast.Release: release,
+    ast.RollbackTo: rollback_to,
+    ast.SetTransaction: set_transaction,
+    ast.AlterSettings: alter_settings,
+    ast.SetParameter: set_setting,
+    ast.ResetParameter: reset_setting,
+    ast.ShowParameter: show_setting,
+    ast.CreateTable: run_ddl_statement,
+    ast.CreateIndex: run_ddl_statement,
+    ast.Drop: run_ddl_statement,
+    ast.CreateDatabase: run_ddl_statement,
+    ast.Truncate: run_ddl_statement,
+    **dict.fromkeys(OBJECT_STATEMENTS, run_ddl_statement),
+    ast.AlterTable: alter,
+    ast.Vacuum: vacuum,
+    ast.Analyze: vacuum,
+    ast.Explain: explain_statement,
+    ast.ShowRanges: show_ranges,
+    ast.ShowObjects: show_objects,
+    ast.Prepare: prepare,
+    ast.Execute: execute,
+    ast.Deallocate: deallocate,
+    ast.Discard: discard,
+    ast.SetConstraints: set_constraints,
+    BackupStatement: backup.run,
+    ConfigureZone: cluster.configure_zone,
+    SetClusterSetting: cluster.set_cluster_setting,
+    ShowClusterSetting: cluster.show_cluster_setting,
+    AlterNode: cluster.alter_node,
+    CallProcedure: run_routine,
+    Do: run_routine,
+    ast.LockTables: lock_tables,
+    ast.Listen: listen,
+    ast.Notify: notify,
+    ast.Copy: _copy,
+    ast.DeclareCursor: declare,
+    ast.FetchCursor: fetch,
+    ast.CloseCursor: close,
+}
+_WITHOUT_EXPRESSIONS: set[Handler] = {
+    begin,
+    commit,
+    rollback,
+    savepoint,
+    release,
+    rollback_to,
+    set_transaction,
+}
+_FOR_EVERYBODY: set[Handler] = {
+    *(*_WITHOUT_EXPRESSIONS, set_constraints),
+    *(alter_settings, set_setting, reset_setting, show_setting, show_objects, explain_statement),
+    *(prepare, execute, deallocate, discard, declare, fetch, close, listen, notify),
+    *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, _copy),
+}
+"""They need no right, or ask for theirs. Whatever is not named here is for superusers."""
+_WRITING = (
+    ast.AlterSettings,
+    ast.CreateTable,
+    ast.CreateIndex,
+    ast.Drop,
+    ast.Truncate,
+    ast.AlterTable,
+    ast.Copy,
+    *OBJECT_STATEMENTS,
+)
+"""What may write in the open transaction: its cursors and portals show it as it was."""
+_PLACED = ("permission denied for schema", "permission denied to create temporary")
+"""The refusals of a new table that have the position of its name."""
+_NAMES = frozenset(("42P01", "42809", "42501", "42703", "42701", "3F000"))
+_UNLOCATED: dict[type, frozenset[str]] = {
+    ast.CreateDomain: frozenset(("42601", "42703", "42704")),
+    ast.CreateIndex: _NAMES - {"42703"},
+    ast.Reindex: _NAMES,
+    ast.Drop: _NAMES,
+    ast.Truncate: _NAMES,
+    ast.Vacuum: _NAMES,
+    ast.Analyze: _NAMES,
+    ast.Copy: _NAMES,
+    ast.AlterTable: frozenset(("42P16", "42501", "3F000")),
+}
+"""Errors without a position, by the statement they are of."""

@@ -1,0 +1,97 @@
+"""LOCK TABLE, by the locks on keys that transactions take anyway.
+
+| mode | takes | which keeps out |
+|---|---|---|
+| ACCESS SHARE | nothing but the table's place in the catalogue (rule D9) | DDL |
+| ROW SHARE, ROW EXCLUSIVE | a key that no row has, shared | the last line's modes |
+| SHARE UPDATE EXCLUSIVE | another such key, exclusively | itself and the modes below |
+| SHARE | that key and all rows, shared | writers |
+| SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE | all of the table's keys, exclusively | whoever locks |
+
+Snapshots never wait. As with any lock, an older transaction may take it away; the holder then cannot commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import nullcontext
+from typing import Any
+
+from txndb.encoding.keys import index_prefix, table_prefix
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.catalog.acl.lists import DELETE, INSERT, SELECT, TRUNCATE, UPDATE
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.inheritance import family_of
+from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.parse import ast
+from txndb.sql.session.api import Result
+from txndb.sql.session.block import Block
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+from txndb.txn.api import Txn
+
+_USERS, _MAINTAINER = 0, 1
+"""Ids that no index has."""
+
+
+async def lock_tables(
+    session: Session, node: ast.LockTables, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """LOCK."""
+    if block is None:
+        raise sql_error("25P01", "LOCK TABLE can only be used in transaction blocks")
+    context = session.context
+    st = Statement(await block.noting_catalog(), context.info, session.services.virtual, [], context.env)
+    tables = [table for name in node.names for table in _tables_of(st, name, node)]
+    if node.mode == "ACCESS SHARE":
+        return Result("LOCK TABLE")
+    txn = block.txn
+    if txn is None or session.services.kv.version_in_use < 2:
+        where = "in a read-only transaction" if txn is None else "before all members run this release"
+        raise FeatureNotSupportedError(
+            f"LOCK in {node.mode} mode is not supported {where}", position=node.pos
+        )
+    with txn.without_waiting() if node.nowait else nullcontext():
+        for table in tables:
+            await _lock(txn, table, node.mode)
+    return Result("LOCK TABLE")
+
+
+def _tables_of(st: Statement, name: ast.Name, node: ast.LockTables) -> Iterator[TableDesc]:
+    """The table, or those that a view reads."""
+    found = st.find_relation(ast.Name(name.parts))
+    if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
+        raise sql_error("42809", f'cannot lock relation "{found.name}"')
+    if isinstance(found, TableDesc | ViewDesc):
+        yield from _allowed(st, st.demands.user, found, node.mode, only=name.only)
+    elif node.mode != "ACCESS SHARE":
+        raise FeatureNotSupportedError("system catalogs cannot be locked in this mode", position=name.pos)
+
+
+def _allowed(
+    st: Statement, may: Authority, found: TableDesc | ViewDesc, mode: str, *, only: bool = False
+) -> Iterator[TableDesc]:
+    writing = UPDATE + DELETE + TRUNCATE
+    may.must_have(found, {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}.get(mode, writing))
+    if isinstance(found, TableDesc):
+        yield from [found] if only else family_of(st.catalog, found)
+        return
+    for used in Namespace(st.catalog, found.database_id, found.search_path).objects_in(found.query):
+        if isinstance(used, TableDesc | ViewDesc) and used.id in found.uses:
+            yield from _allowed(st, st.demands.inside(found), used, mode)
+
+
+async def _lock(txn: Txn, table: TableDesc, mode: str) -> None:
+    if mode in ("ROW SHARE", "ROW EXCLUSIVE"):
+        await txn.get([index_prefix(table.id, _USERS)])
+    elif mode == "SHARE UPDATE EXCLUSIVE":
+        await txn.lock([index_prefix(table.id, _MAINTAINER)])
+    elif mode == "SHARE":
+        await txn.get([index_prefix(table.id, _MAINTAINER)])
+        rows = table.primary.id
+        async for _ in txn.scan(index_prefix(table.id, rows), index_prefix(table.id, rows + 1)):
+            pass  # reading is what locks
+    else:
+        await txn.lock_span(table_prefix(table.id), table_prefix(table.id + 1))

@@ -1,0 +1,189 @@
+"""What has a name: prepared statements and cursors of SQL, and DISCARD, which ends them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.binder.coerce import resolve_type_name
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.domains import find_domain
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.parse import ast
+from txndb.sql.session.api import Result
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.queries import cursors
+from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.session import Session
+from txndb.sql.session.settings import AUTHORIZATION
+from txndb.sql.session.statement_kinds import PLANNED
+from txndb.sql.types.core import ROW_TYPES, SqlType, type_owner
+
+
+async def prepare(
+    session: Session, node: ast.Prepare, source: Source, _p: Any, block: Block | None
+) -> Result:
+    """PREPARE."""
+    if node.name in session.prepared.by_statement:
+        raise sql_error("42P05", f'prepared statement "{node.name}" already exists')
+    with reading(session.services, block) as used:
+        context = session.context
+        catalog = await used.noting_catalog()
+        statement = Statement(catalog, context.info, session.services.virtual, [], context.env)
+        given = tuple(resolve_type_name(statement, t) for t in node.types)
+        constrained = []
+        for number, (name, type_) in enumerate(zip(node.types, given, strict=True), 1):
+            domain = find_domain(statement, name.parts, name.pos)
+            if domain is not None or type_.oid >= ROW_TYPES:
+                constrained.append((number, type_owner(type_.oid) if domain is None else domain.id, name))
+    inner = _with_parameters(Source(f"PREPARED {source.text}", node=node.statement), given)
+    made = await session.describe(PreparedStatement(node.name, inner))
+    made.constrained = constrained
+    made.text = source.text
+    session.prepared.by_statement[node.name] = made
+    return Result("PREPARE")
+
+
+def _with_parameters(source: Source, types: tuple[SqlType, ...]) -> Source:
+    source.param_types = types
+    source.kinds = tuple(t.oid for t in types)
+    source.client_params = True
+    return source
+
+
+async def execute(
+    session: Session, node: ast.Execute, source: Source, params: Any, block: Block | None
+) -> Result:
+    """EXECUTE."""
+    found = session.prepared.find(node.name)
+    if found is None:
+        raise sql_error("26000", f'prepared statement "{node.name}" does not exist')
+    if found.param_types and len(node.args) != len(found.param_types):  # without parameters any are ignored
+        raise sql_error(
+            "42601",
+            f'wrong number of parameters for prepared statement "{node.name}"',
+            detail=f"Expected {len(found.param_types)} parameters but got {len(node.args)}.",
+        )
+    plain = all(isinstance(arg, ast.Literal) for arg in node.args)
+    async with nullcontext() if plain else session.context.looking(block):  # functions ask for rights
+        values = session.context.constants(node.args if found.param_types else (), found.param_types)
+    if found.constrained:
+        await _test_domains(session, found, values, block)
+    return await session.run_inner(found.source, values, block)
+
+
+async def _test_domains(
+    session: Session, prepared: PreparedStatement, values: Sequence[Any], block: Block | None
+) -> None:
+    """Fail if an argument of EXECUTE violates its domain. A query does it, because a CHECK may call functions."""
+    with reading(session.services, block) as used:
+        catalog = await used.noting_catalog()
+    tests = []
+    for number, type_id, declared in prepared.constrained:
+        stored = catalog.by_id(type_id)  # it may have been renamed since
+        if not isinstance(stored, TypeDesc | TableDesc | ViewDesc):
+            raise sql_error("42704", f'type "{declared.parts[-1]}" does not exist')
+        schema = cast(SchemaDesc, catalog.by_id(stored.schema_id))
+        name = replace(declared, parts=(schema.name, stored.name))
+        tests.append(f"{deparse(ast.Cast(ast.Param(number), name))} IS NULL")
+    query = _with_parameters(Source(f"SELECT {', '.join(tests)}"), prepared.param_types)
+    await session.run_inner(query, values, block)
+
+
+async def deallocate(session: Session, node: ast.Deallocate, _s: Source, _p: Any, _b: Any) -> Result:
+    """DEALLOCATE."""
+    if node.name is None:
+        session.prepared.clear()
+        return Result("DEALLOCATE ALL")
+    session.prepared.deallocate(node.name)
+    return Result("DEALLOCATE")
+
+
+async def declare(
+    session: Session, node: ast.DeclareCursor, source: Source, params: Any, block: Block | None
+) -> Result:
+    """DECLARE."""
+    cursors.must_be_supported(node)
+    if block is None and not node.hold:
+        raise sql_error("25P01", "DECLARE CURSOR can only be used in transaction blocks")
+    if node.name in session.queries.cursors or node.name in session.queries.portals:
+        raise sql_error("42P03", f'cursor "{node.name}" already exists')
+    used = block if block is not None else session.transactions.new_block(read_only=True)
+    try:
+        made = await session.runner.open_cursor(node, source, params, used)
+    except BaseException:
+        if block is None:
+            used.release()
+        raise
+    made.kept = block is None
+    made.binary, made.text, made.made_us = node.binary, source.text, session.env.now_us()
+    session.queries.cursors[node.name] = made
+    return Result("DECLARE CURSOR")
+
+
+async def fetch(session: Session, node: ast.FetchCursor, _s: Source, _p: Any, block: Block | None) -> Result:
+    """FETCH and MOVE."""
+    portal = session.queries.portals.get(node.name)
+    if portal is not None:
+        source = portal.prepared.source
+        if block is None or portal.columns is None or not isinstance(source.node, PLANNED):
+            raise sql_error("55000", f'portal "{node.name}" cannot be run')
+        if not portal.readable and not portal.done:
+            if isinstance(source.node, ast.Query):
+                await session.runner.open_portal(portal, block)
+            else:
+                portal.hold(await session.run_inner(source, portal.params, block))
+        session.queries.cursors[node.name] = session.queries.portals.pop(node.name).as_cursor(block)
+    return await cursors.run_fetch(session.queries.cursors, node)
+
+
+async def close(session: Session, node: ast.CloseCursor, _s: Source, _p: Any, _b: Any) -> Result:
+    """CLOSE."""
+    if node.name is not None and node.name in session.queries.portals:
+        session.close_portal(node.name)
+        return Result("CLOSE CURSOR")
+    if node.name is not None:
+        await cursors.close(session.queries.cursors, node.name)
+        return Result("CLOSE CURSOR")
+    for name in list(session.queries.cursors):
+        await cursors.close(session.queries.cursors, name)
+    for name in list(session.queries.portals):
+        session.close_portal(name)
+    return Result("CLOSE CURSOR ALL")
+
+
+async def listen(session: Session, node: ast.Listen, _s: Source, _p: Any, block: Block | None) -> Result:
+    """LISTEN and UNLISTEN."""
+    session.inbox.wish(("listen" if node.on else "unlisten", node.channel, ""), block)
+    return Result("LISTEN" if node.on else "UNLISTEN")
+
+
+async def notify(session: Session, node: ast.Notify, _s: Source, _p: Any, block: Block | None) -> Result:
+    """NOTIFY."""
+    session.context.info.running = block
+    session.inbox.notify(node.channel, node.payload)
+    return Result("NOTIFY")
+
+
+async def discard(session: Session, node: ast.Discard, _s: Source, _p: Any, block: Block | None) -> Result:
+    """DISCARD."""
+    if node.target == "ALL":
+        session.prepared.clear()
+        session.queries.end()
+        await session.queries.close_cursors()
+        session.inbox.wish(("unlisten", "", ""), block)
+        await session.context.locks.free_all()
+        session.context.settings.set_for(AUTHORIZATION, None, local=False)
+        session.context.settings.reset_all()
+        session.transactions.settings_changed()
+    if node.target in ("ALL", "TEMP"):
+        await session.temporary.drop()
+    if node.target in ("ALL", "SEQUENCES"):
+        session.context.sequences.reset()
+    return Result(f"DISCARD {node.target}")

@@ -1,0 +1,128 @@
+"""SET, RESET and SHOW of parameters."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import Any
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
+from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.commands.concurrent_index import ddl_context
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.roles import find_role, must_manage, must_not_be_reserved
+from txndb.sql.parse import ast
+from txndb.sql.session import modes
+from txndb.sql.session.api import Result, text_columns
+from txndb.sql.session.audit import audit_line
+from txndb.sql.session.block import Block
+from txndb.sql.session.parameters import TRANSACTION_PARAMETERS, FunctionParameters
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+from txndb.sql.session.settings import AUTHORIZATION, GUARDED, ROLE, display_name
+
+
+async def set_setting(
+    session: Session, node: ast.SetParameter, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """SET."""
+    name = node.name
+    value = _set_value(node)
+    if node.local and block is None:
+        session.notice("WARNING", "25P01", "SET LOCAL can only be used in transaction blocks")
+        return Result("SET")
+    if name in TRANSACTION_PARAMETERS:
+        await modes.set_parameter(session.transactions, block, name, value)
+        return Result("SET")
+    await _set(session, block, name, value, local=node.local)
+    session.transactions.settings_changed()
+    return Result("SET")
+
+
+async def _set(session: Session, block: Block | None, name: str, value: str | None, *, local: bool) -> None:
+    async with session.context.looking(block) if name.lower() in GUARDED else nullcontext():
+        session.context.settings.set_for(name, value, local=local)
+
+
+def _set_value(node: ast.SetParameter) -> str | None:
+    if not node.values:
+        return None
+    if node.name == "search_path":
+        return ", ".join(quote_identifier(v) for v in node.values)
+    return ", ".join(node.values)
+
+
+async def reset_setting(
+    session: Session, node: ast.ResetParameter, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """RESET."""
+    settings = session.context.settings
+    if node.name is None:
+        settings.reset_all()
+    elif node.name in TRANSACTION_PARAMETERS:
+        await modes.set_parameter(session.transactions, block, node.name, None)
+    else:
+        await _set(session, block, node.name, None, local=False)
+    session.transactions.settings_changed()
+    return Result("RESET")
+
+
+async def show_setting(
+    session: Session, node: ast.ShowParameter, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """SHOW."""
+    if node.name == "all":
+        rows: list[tuple[Any, ...]] = [(n, v, "") for n, v in session.context.settings.all()]
+        return Result("SHOW", text_columns("name", "setting", "description"), rows)
+    value = FunctionParameters(session.transactions).show(node.name)
+    return Result("SHOW", text_columns(display_name(node.name)), [(value,)])
+
+
+async def alter_settings(
+    session: Session, node: ast.AlterSettings, source: Source, _p: Any, block: Block | None
+) -> Result:
+    """ALTER DATABASE or ROLE … SET or RESET: for the sessions that begin afterwards."""
+    tag = "ALTER DATABASE" if node.role is None else "ALTER ROLE"
+    name = node.change.name
+    value = _set_value(node.change) if isinstance(node.change, ast.SetParameter) else None
+
+    async def change(used: Block) -> Result:
+        c = await ddl_context(session, used, tag)
+        c.needs("settings of databases and roles", node.pos)
+        owner, role_id = _owner(c, node)
+        fixed = set() if c.authority.superuser else set(GUARDED) - {ROLE}
+        if name and name.lower() in {*fixed, AUTHORIZATION}:
+            raise sql_error("42501", f'permission denied to set parameter "{name}"')
+        kept = [
+            s
+            for s in owner.settings
+            if s.role_id != role_id or (s.name != name.lower() if name else s.name in fixed)
+        ]
+        if name is not None and value is not None:
+            session.context.settings.check(name, value)
+            kept.append(Setting(name.lower(), value, role_id))
+        c.apply([msgspec.structs.replace(owner, settings=tuple(kept))])
+        used.set_catalog(c.catalog)
+        used.audited += (audit_line(session.context, source.text),)
+        return Result(tag)
+
+    return await (session.transactions.autocommit(change) if block is None else change(block))
+
+
+def _owner(c: DdlContext, node: ast.AlterSettings) -> tuple[DatabaseDesc | RoleDesc, int]:
+    """Who keeps the setting, and for which role if a database keeps it for one."""
+    role = find_role(c, node.role or "")
+    if node.role is not None:
+        must_not_be_reserved(role.name)
+    if role.id != c.info.role_id:
+        must_manage(c, role, "alter")
+    if node.database is None:
+        return role, 0
+    database = c.catalog.database(node.database)
+    if database is None:
+        raise sql_error("3D000", f'database "{node.database}" does not exist')
+    if node.role is None:
+        c.authority.must_own(database)
+    return database, 0 if node.role is None else role.id

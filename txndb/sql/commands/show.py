@@ -1,0 +1,115 @@
+"""SHOW of ranges and of what the catalogue holds."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.ddl.lookup import find_table
+from txndb.sql.ddl.spans import key_text, span_of
+from txndb.sql.parse import ast
+from txndb.sql.session.api import INT8_OID, TEXT_OID, ColumnInfo, Result, text_columns
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.session import Session
+from txndb.sql.types.core import type_by_oid
+
+RANGES_COLUMNS = (
+    ColumnInfo("range_id", INT8_OID),
+    ColumnInfo("start_key", TEXT_OID),
+    ColumnInfo("end_key", TEXT_OID),
+    ColumnInfo("leaseholder", INT8_OID),
+    ColumnInfo("replicas", TEXT_OID),
+)
+_MARKS = (ColumnInfo("dead", TEXT_OID), ColumnInfo("learning", TEXT_OID), ColumnInfo("missing", INT8_OID))
+
+
+async def show_ranges(
+    session: Session, node: ast.ShowRanges, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """SHOW RANGES."""
+    with reading(session.services, block) as used:
+        catalog = await used.noting_catalog()
+    _, start, end = span_of(catalog, session.context.info, node.name, node.kind)
+    rows: list[tuple[Any, ...]] = []
+    for one in await session.services.admin.ranges(start, end):
+        keys = key_text(catalog, one.start), key_text(catalog, one.end)
+        marks = (_listed(one.dead), _listed(one.learning), one.missing)
+        rows.append(
+            (one.range_id, *keys, one.leaseholder, _listed(one.replicas), *(marks if node.details else ()))
+        )
+        said = [
+            f"{column.name} {mark}"
+            for column, mark in zip(_MARKS, marks, strict=True)
+            if mark not in (0, "{}")
+        ]
+        # No further column, and only numbers in `replicas`: programs read these.
+        if said and not node.details:
+            session.notice("NOTICE", "00000", f"replicas of range {one.range_id}: {', '.join(said)}")
+    return Result(f"SHOW {len(rows)}", ranges_columns(node), rows)
+
+
+def ranges_columns(node: ast.ShowRanges) -> tuple[ColumnInfo, ...]:
+    """The result columns of SHOW RANGES."""
+    return RANGES_COLUMNS + _MARKS if node.details else RANGES_COLUMNS
+
+
+def _listed(nodes: Sequence[int]) -> str:
+    return "{" + ",".join(map(str, nodes)) + "}"
+
+
+def objects_columns(node: ast.ShowObjects) -> tuple[ColumnInfo, ...]:
+    """The result columns of SHOW TABLES and its like."""
+    names = {
+        "TABLES": ("schema_name", "table_name", "type"),
+        "DATABASES": ("database_name",),
+        "SCHEMAS": ("schema_name",),
+        "COLUMNS": ("column_name", "data_type", "is_nullable", "column_default"),
+        "INDEXES": ("table_name", "index_name", "columns", "unique"),
+    }[node.kind]
+    return text_columns(*names)
+
+
+async def show_objects(
+    session: Session, node: ast.ShowObjects, _s: Source, _p: Any, block: Block | None
+) -> Result:
+    """SHOW TABLES, DATABASES, SCHEMAS, COLUMNS, INDEXES."""
+    with reading(session.services, block) as used:
+        catalog = await used.noting_catalog()
+    rows = object_rows(catalog, session.context.info, node)
+    return Result(f"SHOW {len(rows)}", objects_columns(node), rows)
+
+
+def object_rows(catalog: Catalog, info: SessionInfo, node: ast.ShowObjects) -> list[tuple[Any, ...]]:
+    """SHOW TABLES, DATABASES, SCHEMAS, COLUMNS, INDEXES."""
+    match node.kind:
+        case "TABLES":
+            tables = sorted(catalog.tables(info.database_id), key=lambda t: t.name)
+            return [("public", t.name, "table") for t in tables]
+        case "DATABASES":
+            return [(d.name,) for d in sorted(catalog.databases(), key=lambda d: d.name)]
+        case "SCHEMAS":
+            return [(s.name,) for s in sorted(catalog.schemas(info.database_id), key=lambda s: s.name)]
+    assert node.table is not None
+    table = find_table(catalog, info, node.table)
+    if node.kind == "COLUMNS":
+        return [
+            (
+                c.name,
+                str(type_by_oid(c.type_oid).with_typmod(c.typmod)),
+                "NO" if c.not_null else "YES",
+                c.default,
+            )
+            for c in table.columns
+            if not c.hidden
+        ]
+    rows: list[tuple[Any, ...]] = []
+    for index in ((table.primary,) if table.has_primary_key else ()) + table.indexes:
+        names = ", ".join(
+            table.column_at(p).name + (" DESC" if d else "")
+            for p, d in zip(index.columns, index.descending, strict=True)
+        )
+        rows.append((table.name, index.name, names, "t" if index.unique else "f"))
+    return rows

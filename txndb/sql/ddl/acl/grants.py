@@ -1,0 +1,226 @@
+"""GRANT and REVOKE on objects, and ALTER DEFAULT PRIVILEGES."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import cast
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.catalog.acl.checker import as_in, denied
+from txndb.sql.catalog.acl.lists import (
+    ALL,
+    LETTERS,
+    WORDS,
+    Owned,
+    acl_of,
+    by_grantee,
+    first_acl,
+    kind_of,
+    merged,
+    ordered,
+    revoked,
+)
+from txndb.sql.catalog.descriptors import (
+    PUBLIC,
+    Acl,
+    AclItem,
+    DatabaseDesc,
+    DefaultAcl,
+    FunctionDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.owners import store_rights
+from txndb.sql.ddl.roles import find_role, grantee_id
+from txndb.sql.ddl.routines import find_routine
+from txndb.sql.ddl.schemas import find_owned, find_schema
+from txndb.sql.parse import ast
+from txndb.sql.parse.acltree import DefaultPrivileges, Grant, Privilege
+
+
+def _kind(node: Grant) -> str:
+    return {"PROCEDURE": "function", "ROUTINE": "function", "DOMAIN": "type"}.get(
+        node.kind, node.kind.lower()
+    )
+
+
+def _letters(privilege: Privilege, kind: str, also: str = "") -> str:
+    if privilege.word == "all":
+        return ALL[kind]
+    letter = LETTERS.get(privilege.word.upper())
+    if letter is None:
+        raise sql_error("42601", f'unrecognized privilege type "{privilege.word}"')
+    if letter not in ALL[kind] + also:
+        raise sql_error("0LP01", f"invalid privilege type {WORDS[letter]} for {kind}")
+    return letter
+
+
+def _objects(c: DdlContext, node: Grant) -> Iterator[Owned]:
+    for name in node.names:
+        if not isinstance(name, ast.Name):
+            yield find_routine(c, node.kind, name, or_aggregate=True)
+        elif _is_of_system(c, node, name):
+            raise FeatureNotSupportedError(
+                "rights on the system's objects cannot be changed", position=name.pos
+            )
+        elif node.in_schemas:
+            yield from _all_in(c, node, name.name)
+        else:
+            found = cast(Owned, find_owned(c, node.kind, name))
+            if node.kind == "DOMAIN" and not cast(TypeDesc, found).base_oid:
+                raise sql_error("42809", f'"{found.name}" is not a domain')
+            yield as_in(c.catalog, c.info.database_id, found)
+
+
+def _is_of_system(c: DdlContext, node: Grant, name: ast.Name) -> bool:
+    if node.in_schemas or node.kind == "SCHEMA":
+        return name.name in ("pg_catalog", "information_schema")
+    return node.kind == "TABLE" and c.virtual.find(name.schema or "pg_catalog", name.name) is not None
+
+
+def _all_in(c: DdlContext, node: Grant, name: str) -> Iterator[Owned]:
+    schema = cast(SchemaDesc, find_schema(c, *c.info.schemas_to_search(c.catalog, name)))
+    for found in c.catalog.contents(c.info.database_id):
+        other = isinstance(found, FunctionDesc) and node.kind == (
+            "FUNCTION" if found.procedure else "PROCEDURE"
+        )
+        if kind_of(found) == _kind(node) and getattr(found, "schema_id", 0) == schema.id and not other:
+            yield found
+
+
+def grant_options(c: DdlContext, owner_id: int) -> Callable[[Acl, int], str]:
+    """What a role may pass on by a list."""
+
+    def of(acl: Acl, role_id: int) -> str:
+        may = c.authority.of(role_id)
+        return "".join(WORDS) if may.acts_for(owner_id) else may.given(acl, options=True)
+
+    return of
+
+
+class _Change:
+    """What one statement does to lists of rights."""
+
+    def __init__(self, c: DdlContext, node: Grant) -> None:
+        self._c, self._node = c, node
+        self._grantees = [grantee_id(c, name) for name in node.roles]
+        if node.gives and node.option and PUBLIC in self._grantees:
+            raise sql_error("0LP01", "grant options can only be granted to roles")
+
+    def of_list(self, acl: Acl, letters: str, grantor_id: int, owner_id: int, above: Acl = ()) -> Acl:
+        """`above`: of a column, its table's."""
+        node, options = self._node, grant_options(self._c, owner_id)
+        for grantee in self._grantees:
+            if not node.gives:
+                taken = AclItem(grantee, grantor_id, "" if node.option else letters, letters)
+                acl = revoked(acl, taken, options, cascade=node.cascade)
+                continue
+            if node.option:
+                left = merged((*above, *acl))
+                for item in [one for one in left if one.grantee_id == grantee]:
+                    left = revoked(left, item, options, cascade=True)
+                if ordered(letters, without=options(left, grantor_id)):
+                    raise sql_error("0LP01", "grant options cannot be granted back to your own grantor")
+            acl = merged((*acl, AclItem(grantee, grantor_id, letters, letters * node.option)))
+        return acl
+
+    def _grantor(self, found: Owned, acl: Acl, letters: str) -> tuple[int, str]:
+        """In whose name the current user does it, and how much of it."""
+        may = self._c.authority
+        if may.owns(found):
+            return found.owner_id, letters
+        if not may.rights(found) and not may.given(acl):
+            raise denied(found)
+        able = {
+            one: ordered(x for item in acl if item.grantee_id == one for x in item.options if x in letters)
+            for one in may.grantees
+        }
+        return max(able.items(), key=lambda one: len(one[1]))
+
+    def _as_far_as_allowed(self, found: Owned, acl: Acl, letters: str, above: Acl = ()) -> Acl:
+        grantor_id, allowed = self._grantor(found, (*above, *acl), letters)
+        if not allowed or (allowed != letters and self._node.privileges[0].word != "all"):
+            done, code = ("were granted", "01007") if self._node.gives else ("could be revoked", "01006")
+            self._c.warn(f'{"not all" if allowed else "no"} privileges {done} for "{found.name}"', code)
+        return self.of_list(acl, allowed, grantor_id, found.owner_id, above)
+
+    def of_object(self, found: Owned) -> Owned:
+        kind, privileges = kind_of(found), self._node.privileges
+        asked = ordered(
+            "".join(_letters(one, kind, ALL[_kind(self._node)]) for one in privileges if not one.columns)
+        )
+        whole = ordered(set(asked) & set(ALL[kind]))
+        if whole != asked and isinstance(found, SequenceDesc):
+            self._c.warn(
+                f'sequence "{found.name}" only supports USAGE, SELECT, and UPDATE privileges', "0LP01"
+            )
+        made = replace(found, acl=self._as_far_as_allowed(found, acl_of(found), whole)) if whole else found
+        if isinstance(made, TableDesc | ViewDesc):
+            return self._of_columns(made, acl_of(found), whole)
+        if any(one.columns for one in privileges):
+            raise sql_error("0LP01", "column privileges are only valid for relations")
+        return made
+
+    def _of_columns(self, found: TableDesc | ViewDesc, above: Acl, whole: str) -> Owned:
+        """What is revoked on a table is revoked on its columns too."""
+        implied = "" if self._node.gives else ordered(set(whole) & set(ALL["column"]))
+        asked = {column.name: implied * bool(column.acl) for column in found.columns if not column.hidden}
+        for privilege in self._node.privileges:
+            for name in privilege.columns:
+                if name not in asked:
+                    raise sql_error("42703", f'column "{name}" of relation "{found.name}" does not exist')
+                asked[name] = ordered(asked[name] + _letters(privilege, "column"))
+        columns = tuple(
+            replace(one, acl=self._as_far_as_allowed(found, one.acl, asked[one.name], above))
+            if asked.get(one.name)
+            else one
+            for one in found.columns
+        )
+        return replace(found, columns=columns)
+
+
+async def grant(c: DdlContext, node: Grant) -> str:
+    c.needs("changes of rights", node.pos)
+    if node.grantor is not None and find_role(c, node.grantor).id != c.info.role_id:
+        raise sql_error("0A000", "grantor must be current user")
+    objects = list(_objects(c, node))
+    store_rights(c, list(map(_Change(c, node).of_object, objects)))
+    return "GRANT" if node.gives else "REVOKE"
+
+
+def _unchanged(role_id: int, schema_id: int, kind: str) -> Acl:
+    return () if schema_id else first_acl(kind, role_id)
+
+
+def with_default(database: DatabaseDesc, made: DefaultAcl) -> DatabaseDesc:
+    """One that changes nothing is not kept: it would keep its role from being dropped."""
+    kept = {one.id: one for one in (*database.default_acls, made)}
+    if made.acl == _unchanged(made.role_id, made.schema_id, made.kind):
+        del kept[made.id]
+    return replace(database, default_acls=tuple(kept.values()))
+
+
+async def default_privileges(c: DdlContext, node: DefaultPrivileges) -> str:
+    c.needs("changes of rights", node.pos)
+    kind, change = _kind(node.change), _Change(c, node.change)
+    if any(one.columns for one in node.change.privileges):
+        raise sql_error("0LP01", "default privileges cannot be set for columns")
+    if kind == "schema" and node.schemas:
+        raise sql_error("0LP01", "default privileges on schemas cannot be set IN SCHEMA")
+    letters = "".join(_letters(one, kind) for one in node.change.privileges)
+    for role in [find_role(c, name) for name in node.roles]:
+        c.authority.must_be_member(role)
+        for schema_id in [cast(SchemaDesc, find_schema(c, name)).id for name in node.schemas] or [0]:
+            key = role.id, schema_id, kind
+            old = next((d for d in c.database.default_acls if (d.role_id, d.schema_id, d.kind) == key), None)
+            old = old or DefaultAcl(await allocate_ids(c.kv, 1), *key, _unchanged(*key))
+            acl = by_grantee(change.of_list(old.acl, letters, role.id, role.id))
+            c.apply([with_default(c.database, replace(old, acl=acl))])
+    return "ALTER DEFAULT PRIVILEGES"

@@ -1,0 +1,80 @@
+"""REASSIGN OWNED and DROP OWNED: in the current database, and for databases themselves."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.acl.checker import as_in
+from txndb.sql.catalog.acl.lists import Owned, revoked, with_lists, with_owner
+from txndb.sql.catalog.descriptors import (
+    BUILT_IN_ROLES,
+    DATABASE_OWNER_ID,
+    PUBLIC_SCHEMA_ID,
+    ROOT_ROLE_ID,
+    Acl,
+    DatabaseDesc,
+    SchemaDesc,
+    TableDesc,
+)
+from txndb.sql.ddl.acl.grants import grant_options, with_default
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.drop import drop_together
+from txndb.sql.ddl.owners import hand_over, store_rights
+from txndb.sql.ddl.roles import find_role
+from txndb.sql.parse.acltree import ChangeOwned
+
+
+def _everything(c: DdlContext) -> list[Owned]:
+    here, public = c.info.database_id, c.catalog.by_id(PUBLIC_SCHEMA_ID)
+    assert isinstance(public, SchemaDesc)
+    return [*c.catalog.databases(), as_in(c.catalog, here, public), *c.catalog.contents(here)]
+
+
+async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
+    c.needs("changes of rights", node.pos)
+    ids = {find_role(c, name).id for name in node.roles}
+    heir = None if node.heir is None else find_role(c, node.heir)
+    verb = "drop" if heir is None else "reassign"
+    if not all(map(c.authority.acts_for, ids if heir is None else {*ids, heir.id})):
+        raise sql_error("42501", f"permission denied to {verb} objects")
+    if ids & {ROOT_ROLE_ID, *BUILT_IN_ROLES}:
+        raise sql_error(
+            "2BP01", f"cannot {verb} the objects of a role that is required by the database system"
+        )
+    own = [one for one in _everything(c) if one.owner_id in ids and not getattr(one, "owner_table_id", 0)]
+    if heir is not None:
+        for found in own:
+            hand_over(c, found, heir)
+        return "REASSIGN OWNED"
+    store_rights(c, [with_owner(one, DATABASE_OWNER_ID) for one in own if one.id == PUBLIC_SCHEMA_ID])
+    drop_together(c, [one for one in own if getattr(one, "database_id", 0)], cascade=node.cascade)
+    store_rights(c, [left for found in _everything(c) if (left := _without(c, found, ids)) != found])
+    return "DROP OWNED"
+
+
+def _without(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
+    """Without the rights of these roles, those that they passed on, and their places in policies."""
+    gone = ids - {found.owner_id}
+
+    def cleared(acl: Acl) -> Acl:
+        for item in acl:
+            if item.grantee_id in gone or item.grantor_id in gone:
+                acl = revoked(acl, item, grant_options(c, found.owner_id), cascade=True)
+        return acl
+
+    left = with_lists(found, cleared)
+    # A role must not shake off a policy that restricts it.
+    if isinstance(left, TableDesc):
+        policies = [
+            replace(one, role_ids=tuple(i for i in one.role_ids if i not in ids))
+            if one.permissive or c.authority.owns(left)
+            else one
+            for one in left.policies
+        ]
+        return replace(left, policies=tuple(one for one in policies if one.role_ids))
+    if isinstance(left, DatabaseDesc) and left.id == c.info.database_id:
+        left = replace(left, default_acls=tuple(one for one in left.default_acls if one.role_id not in ids))
+        for one in left.default_acls:
+            left = with_default(left, replace(one, acl=tuple(i for i in one.acl if i.grantee_id not in ids)))
+    return left

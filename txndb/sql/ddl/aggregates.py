@@ -1,0 +1,122 @@
+"""CREATE AGGREGATE. An aggregate is a function without a body: `routines` alters and drops it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.dml import no_rows
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.overloads import is_determined
+from txndb.sql.binder.scope import Scope
+from txndb.sql.binder.user_aggregates import called_id, plain_call
+from txndb.sql.catalog.descriptors import AggregateDesc, ArgumentDesc, Callee, FunctionDesc
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.routines import argument_of, store_routine
+from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.functions.resolve import POLYMORPHIC
+from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import CreateAggregate, Formal
+from txndb.sql.plan.expr import Bound, Call, Col
+from txndb.sql.types import parse_text
+from txndb.sql.types.core import UUID, SqlType, type_by_oid
+
+_OPTIONS: Final = ("sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra")
+_HINTS: Final = (
+    *("sspace", "parallel", "combinefunc", "finalfunc_modify"),
+    *(
+        "msfunc",
+        "minvfunc",
+        "mstype",
+        "msspace",
+        "minitcond",
+        "mfinalfunc",
+        "mfinalfunc_extra",
+        "mfinalfunc_modify",
+    ),
+)
+"""Other ways to the same value. They are not kept."""
+
+
+async def create_aggregate(c: DdlContext, node: CreateAggregate) -> str:
+    """CREATE [OR REPLACE] AGGREGATE."""
+    c.needs("aggregates", node.pos)
+    name, said = node.signature.name, {option.name: option.value for option in node.options}
+    for option in node.options:
+        if option.name not in (*_OPTIONS, *_HINTS):
+            raise FeatureNotSupportedError(
+                f'aggregate attribute "{option.name}" is not supported', position=option.pos
+            )
+    must_be_here(c.info, name)
+    schema_id = await schema_for(c, replace(name, pos=0), "PERMANENT")
+    arguments = tuple(argument_of(c, formal) for formal in node.signature.formals or ())
+    state = argument_of(c, Formal("", _named(said, "stype")))
+    if state.domain_id or any(one.mode not in "iv" for one in arguments):
+        raise FeatureNotSupportedError(
+            "aggregates with output arguments, or a domain as state, are not supported"
+        )
+    if not is_determined(state.type_oid, [one.type_oid for one in arguments]):
+        raise sql_error("42P13", "cannot determine transition data type")
+    desc, result = _computation(c, said, state.type_oid, arguments)
+    made = FunctionDesc(
+        0,
+        c.info.database_id,
+        schema_id,
+        name.name,
+        arguments,
+        ArgumentDesc("", result),
+        language="internal",
+        volatility="i",
+        uses=tuple(one.function_id for one in (desc.step, desc.final) if one and one.function_id),
+        aggregate=desc,
+    )
+    await store_routine(c, made, or_replace=node.or_replace)
+    return "CREATE AGGREGATE"
+
+
+def _named(said: Mapping[str, Any], option: str) -> ast.TypeName:
+    found = said.get(option)
+    if not isinstance(found, ast.TypeName | str):
+        raise sql_error("42P13", f"aggregate {option} must be specified")
+    return ast.TypeName((found,)) if isinstance(found, str) else found
+
+
+def _example(oid: int) -> SqlType:
+    """A type that a polymorphic one may stand for, and that is cast to no other."""
+    type_ = type_by_oid(oid)
+    return type_ if oid not in POLYMORPHIC else type_by_oid(UUID.array) if type_.kind == "array" else UUID
+
+
+def _computation(
+    c: DdlContext, said: Mapping[str, Any], state_oid: int, arguments: Sequence[ArgumentDesc]
+) -> tuple[AggregateDesc, int]:
+    """With the type of its result."""
+    oids = [state_oid, *(one.type_oid for one in arguments)]
+    cols = [Col(_example(oid), -at) for at, oid in enumerate(oids)]
+    start, extra = said.get("initcond"), "finalfunc_extra" in said
+    step, call = _callee(c, _named(said, "sfunc"), cols)
+    if call.type.oid != cols[0].type.oid:
+        raise sql_error("42804", f"return type of transition function is not {type_by_oid(state_oid)}")
+    if call.strict and start is None and oids[1:2] != [state_oid]:
+        raise sql_error(
+            "42P13", "a strict transition function needs INITCOND, or an argument of the state's type"
+        )
+    if not isinstance(start, str | None):
+        raise sql_error("42601", "initcond must be a string or a number")
+    if start is not None and state_oid not in POLYMORPHIC:
+        parse_text(cols[0].type, start, c.env)
+    final = None
+    if "finalfunc" in said:
+        final, call = _callee(c, _named(said, "finalfunc"), cols if extra else cols[:1])
+    general = {_example(oid).oid: oid for oid in (2277, 2283, *oids)} if POLYMORPHIC & {*oids} else {}
+    return AggregateDesc(state_oid, step, final, start, extra), general.get(call.type.oid, call.type.oid)
+
+
+def _callee(c: DdlContext, name: ast.TypeName, args: Sequence[Bound]) -> tuple[Callee, Call]:
+    c.statement().schemas_of(name.parts, name.pos)  # 42501: the call below is in nobody's statement
+    call = plain_call(ExprBinder(c.statement(), Scope(), no_rows).applied(name.parts, args))
+    return Callee(called_id(call), "" if called_id(call) else name.name), call

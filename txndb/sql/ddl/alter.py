@@ -1,0 +1,214 @@
+"""ALTER TABLE."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, sql_error, words_of
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.dml import default_of
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
+from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.ddl import columns, constraints
+from txndb.sql.ddl.columns import column_of, refuse_nulls, with_column, with_free
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.create import add_sequence, check_name_free
+from txndb.sql.ddl.defaults import must_name_relations
+from txndb.sql.ddl.lookup import maybe_table, schema_id_of
+from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
+from txndb.sql.ddl.recursion.actions import Descent
+from txndb.sql.ddl.recursion.indexes import attach_index
+from txndb.sql.ddl.stored import kept_default, with_renamed_column
+from txndb.sql.ddl.triggers import enable_trigger, without_triggers_of
+from txndb.sql.parse import ast
+from txndb.sql.parse.acltree import RowSecurity
+from txndb.sql.parse.routinetree import EnableTrigger
+from txndb.sql.parse.walk import nodes_in
+
+Action = Callable[[DdlContext, TableDesc, Any], Awaitable[TableDesc]]
+
+
+async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
+    """ALTER TABLE: its actions one after the other."""
+    if node.kind == "INDEX" and isinstance(node.actions[0], ast.Attach):
+        attach_index(c, node.table, node.actions[0])
+        return "ALTER INDEX"
+    if node.kind == "INDEX" and isinstance(node.actions[0], ast.NoAction):
+        if c.catalog.index(c.info.database_id, node.table.name, schema_id_of(c.catalog, c.info, node.table)):
+            return "ALTER INDEX"
+    elif node.kind == "INDEX" or isinstance(node.actions[0], ast.RenameTable):
+        if _rename_index(c, node):
+            return f"ALTER {node.kind}"
+    table = maybe_table(c.catalog, c.info, msgspec.structs.replace(node.table, pos=0))
+    if table is None:
+        if node.if_exists:
+            c.note(f'relation "{node.table.name}" does not exist, skipping')
+            return "ALTER TABLE"
+        if c.virtual.find(node.table.schema or "pg_catalog", node.table.name) is not None:
+            raise sql_error("42501", f'permission denied: "{node.table.name}" is a system catalog')
+        raise sql_error("42P01", f'relation "{node.table}" does not exist')
+    c.must_have_settled(table, "ALTER TABLE")
+    _must_use_old_values(node.actions)
+    for action in sorted(node.actions, key=_turn):
+        table = table_of(c.catalog, table.id)
+        if table.strategy or table.parent_ids or table.child_ids:
+            await Descent(c, _perform, only=node.table.only).alter(table, action)
+        else:
+            await _perform(c, table, action)
+    return f"ALTER {node.kind}"
+
+
+async def _perform(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> None:
+    c.authority.must_own(table)  # a child may be another role's
+    handler = _ACTIONS.get(type(action))
+    if handler is None:
+        raise FeatureNotSupportedError(
+            f"ALTER TABLE: {words_of(action)} is not supported yet", position=action.pos
+        )
+    if isinstance(action, ast.DropColumn | ast.SetType):
+        table = without_triggers_of(c, table, action)
+    changed = await handler(c, table, action)
+    if changed is not table:
+        c.apply([changed])
+
+
+def _must_use_old_values(actions: Sequence[ast.AlterAction]) -> None:
+    """USING means the row as it was before the statement, and the actions are done one after the other."""
+    changed = {action.name for action in actions if isinstance(action, ast.DropColumn)}
+    for action in actions:
+        if isinstance(action, ast.SetType):
+            for node in nodes_in(action.using):
+                if isinstance(node, ast.ColumnRef) and node.parts[-1] in changed:
+                    message = "USING with a column that the same statement has changed is not supported"
+                    raise FeatureNotSupportedError(message, position=node.pos)
+            changed.add(action.column)
+
+
+def _turn(action: ast.AlterAction) -> int:
+    """When its turn comes among several, as PostgreSQL orders them: what goes, types, columns, the rest."""
+    match action:
+        case ast.DropColumn() | ast.DropConstraint() | ast.DropExpression():
+            return 0
+        case ast.SetIdentity(identity="") | ast.SetNotNull(not_null=False) | ast.SetDefault(expr=None):
+            return 0
+        case ast.SetType():
+            return 1
+        case ast.AddColumn():
+            return 2
+        case ast.SetNotNull():
+            return 3
+        case ast.AddConstraint(constraint=ast.PrimaryKey() | ast.Unique()):
+            return 4
+        case ast.AddConstraint() | ast.SetIdentity(add=True) | ast.SetDefault():
+            return 5
+    return 6
+
+
+def _rename_index(c: DdlContext, node: ast.AlterTable) -> bool:
+    """ALTER INDEX … RENAME TO, which ALTER TABLE does as well, and the other way round. Whether that is done."""
+    here, name = c.info.database_id, node.table
+    schema_id = schema_id_of(c.catalog, c.info, name)
+    found = c.catalog.index(here, name.name, schema_id)
+    if found is None:
+        if node.kind == "TABLE" or c.catalog.table(here, name.name, schema_id) is not None:
+            return False
+        if not node.if_exists:
+            raise sql_error("42P01", f'relation "{name}" does not exist')
+        c.note(f'relation "{name.name}" does not exist, skipping')
+        return True
+    (action,) = node.actions
+    assert isinstance(action, ast.RenameTable)
+    table, index = found
+    check_name_free(c, table.schema_id, action.new, set())
+    c.apply([constraints.renamed_index(table, index, action.new)])
+    return True
+
+
+def _refuse_identity(table: TableDesc, column: ColumnDesc, hint: str = "") -> None:
+    """42601: an identity column's default and NOT NULL are part of what it is."""
+    if column.identity:
+        message = f'column "{column.name}" of relation "{table.name}" is an identity column'
+        raise sql_error("42601", message, hint=hint)
+
+
+async def _set_default(c: DdlContext, table: TableDesc, action: ast.SetDefault) -> TableDesc:
+    column = column_of(table, action.column)
+    drop = "Use ALTER TABLE ... ALTER COLUMN ... DROP IDENTITY instead."
+    _refuse_identity(table, column, drop if action.expr is None else "")
+    if column.generated is not None:
+        hint = "Use ALTER TABLE ... ALTER COLUMN ... DROP EXPRESSION instead." if action.expr is None else ""
+        message = f'column "{column.name}" of relation "{table.name}" is a generated column'
+        raise sql_error("42601", message, hint=hint)
+    default = deparse(action.expr) if action.expr is not None else None
+    column = kept_default(c, msgspec.structs.replace(column, default=default))
+    must_name_relations(c, default_of(c.statement(), column))
+    return with_column(table, column)
+
+
+async def _set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) -> TableDesc:
+    column = column_of(table, action.column)
+    if not action.not_null:
+        _refuse_identity(table, column)
+        if table.has_primary_key and column.position in table.primary.columns:
+            raise sql_error("42P16", f'column "{column.name}" is in a primary key')
+    elif not column.not_null:
+        await refuse_nulls(c, table, column)
+    return with_column(table, msgspec.structs.replace(column, not_null=action.not_null))
+
+
+async def _rename_table(c: DdlContext, table: TableDesc, action: ast.RenameTable) -> TableDesc:
+    check_name_free(c, table.schema_id, action.new, set())
+    return msgspec.structs.replace(table, name=action.new)
+
+
+async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColumn) -> TableDesc:
+    column_of(table, action.old)
+    table = with_free(table, action.new)
+    if table.column(action.new) is not None:
+        raise sql_error("42701", f'column "{action.new}" of relation "{table.name}" already exists')
+    table = with_renamed_column(table, action.old, action.new)
+    return with_column(table, msgspec.structs.replace(column_of(table, action.old), name=action.new))
+
+
+async def _row_security(c: DdlContext, table: TableDesc, action: RowSecurity) -> TableDesc:
+    c.needs("row-level security", action.pos)
+    if table.query:
+        raise sql_error("42809", f'"{table.name}" is not a table')
+    if action.force:
+        return msgspec.structs.replace(table, forces_row_security=action.on)
+    return msgspec.structs.replace(table, row_security=action.on)
+
+
+async def _no_action(c: DdlContext, table: TableDesc, action: ast.NoAction) -> TableDesc:
+    if action.column is not None:
+        column_of(table, action.column)
+    return table
+
+
+_ACTIONS: dict[type, Action] = {
+    ast.AddColumn: columns.add_column,
+    ast.DropColumn: columns.drop_column,
+    ast.SetType: columns.set_type,
+    ast.SetIdentity: columns.set_identity,
+    ast.DropExpression: columns.drop_expression,
+    ast.AddConstraint: constraints.add_constraint,
+    ast.DropConstraint: constraints.drop_constraint,
+    ast.ValidateConstraint: constraints.validate_constraint,
+    ast.AlterConstraint: constraints.alter_constraint,
+    ast.RenameConstraint: constraints.rename_constraint,
+    ast.Attach: attach,
+    ast.Detach: detach,
+    ast.Inherit: inherit,
+    ast.NoAction: _no_action,
+    RowSecurity: _row_security,
+    EnableTrigger: enable_trigger,
+    ast.SetDefault: _set_default,
+    ast.SetNotNull: _set_not_null,
+    ast.RenameTable: _rename_table,
+    ast.RenameColumn: _rename_column,
+}
+
+__all__ = ["add_sequence", "alter_table"]

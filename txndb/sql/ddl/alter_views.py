@@ -1,0 +1,82 @@
+"""The options of views, and ALTER VIEW of them, of defaults and of the names of columns."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.targets import simple_source
+from txndb.sql.binder.views import query_of_view
+from txndb.sql.catalog.descriptors import ViewDesc
+from txndb.sql.ddl.alter import alter_table
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import schema_id_of
+from txndb.sql.ddl.schemas import find_object, rename
+from txndb.sql.ddl.stored import kept_default
+from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import AlterView, SetViewOptions
+
+_TRUTHS: Final = ("true", "false", "on", "off")
+_OPTIONS: Final = {
+    "check_option": ("local", "cascaded"),
+    "security_barrier": _TRUTHS,
+    "security_invoker": _TRUTHS,
+}
+
+
+def check_view_options(c: DdlContext, view: ViewDesc) -> None:
+    """22023, or 0A000 for a CHECK OPTION of a view that cannot be written through."""
+    options = dict(view.options)
+    if len(options) < len(view.options):
+        raise sql_error("22023", "a parameter is specified more than once")
+    for name, value in view.options:
+        if value not in _OPTIONS.get(name, ()):
+            raise sql_error("22023", f'invalid parameter "{name}" = {value}')
+    if "check_option" in options and simple_source(c.statement(), query_of_view(view.query)) is None:
+        raise FeatureNotSupportedError("WITH CHECK OPTION is supported only on automatically updatable views")
+
+
+async def alter_view(c: DdlContext, node: AlterView) -> str:
+    """ALTER [MATERIALIZED] VIEW."""
+    found, action = find_object(c, node.kind, node.name, if_exists=node.if_exists), node.action
+    if isinstance(found, ViewDesc):
+        c.apply([_altered(c, found, action)])
+    elif found is not None and not isinstance(action, SetViewOptions):
+        await alter_table(c, ast.AlterTable(node.name, (action,)))
+    return f"ALTER {node.kind}"
+
+
+def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc:
+    columns = {column.name: column for column in view.columns}
+    match action:
+        case SetViewOptions():
+            kept = tuple(option for option in view.options if option[0] not in dict(action.options))
+            view = replace(view, options=kept if action.reset else kept + action.options)
+            check_view_options(c, view)
+        case ast.SetDefault(column=name, expr=expr) if name in columns:
+            columns[name] = kept_default(c, replace(columns[name], default=deparse(expr) if expr else None))
+        case ast.RenameColumn(old=name) if name in columns:
+            if action.new in columns:
+                raise sql_error("42701", f'column "{action.new}" of relation "{view.name}" already exists')
+            columns[name] = replace(columns[name], name=action.new)
+        case ast.SetDefault(column=name) | ast.RenameColumn(old=name):
+            raise sql_error("42703", f'column "{name}" of relation "{view.name}" does not exist')
+    return replace(view, columns=tuple(columns.values()))
+
+
+async def alter_relation(c: DdlContext, node: ast.AlterTable) -> str:
+    """ALTER TABLE, which may name a view."""
+    found = c.catalog.relation(
+        c.info.database_id, node.table.name, schema_id_of(c.catalog, c.info, node.table)
+    )
+    match found, node.actions:
+        case ViewDesc(), (ast.RenameTable(new=new),):
+            await rename(c, ast.Rename("VIEW", node.table, new))
+        case ViewDesc(), (ast.SetDefault() | ast.RenameColumn() as action,):
+            await alter_view(c, AlterView("VIEW", node.table, action))
+        case _:
+            return await alter_table(c, node)
+    return "ALTER TABLE"

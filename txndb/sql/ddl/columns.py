@@ -1,0 +1,470 @@
+"""Columns in ALTER TABLE: added, dropped, of another type, numbered, generated."""
+
+from __future__ import annotations
+
+import msgspec
+
+from txndb.errors import TxndbError, sql_error
+from txndb.sql import types
+from txndb.sql.binder.coerce import coerce, type_display
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.dml import assign, default_of, parse_expression
+from txndb.sql.catalog.descriptors import (
+    CheckDesc,
+    ColumnDesc,
+    ForeignKeyDesc,
+    IndexDesc,
+    TableDesc,
+    is_rowid,
+    rowid_name,
+)
+from txndb.sql.catalog.rowtypes import stored_fields
+from txndb.sql.catalog.store import allocate_ids, sequence_key
+from txndb.sql.ddl.backfill import each_row, rewrite_table
+from txndb.sql.ddl.constraints import add_constraint, again, violated, violation_of, without_primary_key
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.create import (
+    SERIAL,
+    add_sequence,
+    check_collation,
+    check_columns,
+    identity_options,
+    make_column,
+    type_of_column,
+)
+from txndb.sql.ddl.defaults import must_name_relations
+from txndb.sql.ddl.drop import drop_defaults
+from txndb.sql.ddl.exclusions import test_exclusions
+from txndb.sql.ddl.foreign_keys import check_types, drop_referring, referring, test_rows, without
+from txndb.sql.ddl.indexes import classes_after, contains_nulls, filled, without_unused
+from txndb.sql.ddl.sequences import alter_owned
+from txndb.sql.ddl.stored import (
+    bind_checks,
+    bind_generated,
+    bind_index_expression,
+    check_binder,
+    kept_default,
+    kept_generated,
+)
+from txndb.sql.executor.codegen import Batch, Codegen, row_tuple
+from txndb.sql.executor.table import Row, TableCodec, column_type
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Bound, Const, is_volatile
+from txndb.sql.types.core import USER_TYPES
+
+
+def column_of(table: TableDesc, name: str) -> ColumnDesc:
+    """The table's column; 42703."""
+    column = table.column(name)
+    if column is None or column.hidden:
+        raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
+    return column
+
+
+def with_column(table: TableDesc, column: ColumnDesc) -> TableDesc:
+    """The table with a column as it is given."""
+    columns = tuple(column if old.position == column.position else old for old in table.columns)
+    return msgspec.structs.replace(table, columns=columns)
+
+
+def with_free(table: TableDesc, name: str) -> TableDesc:
+    """The table with its hidden key called otherwise, if it is called so."""
+    hidden = table.column(name)
+    if hidden is None or not is_rowid(hidden):
+        return table
+    return with_column(table, msgspec.structs.replace(hidden, name=rowid_name(c.name for c in table.columns)))
+
+
+async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> TableDesc:
+    """ADD COLUMN."""
+    definition = action.column
+    table = with_free(table, definition.name)
+    if table.column(definition.name) is not None:
+        if action.if_not_exists:
+            c.note(f'column "{definition.name}" of relation "{table.name}" already exists, skipping', "42701")
+            return table
+        raise sql_error("42701", f'column "{definition.name}" of relation "{table.name}" already exists')
+    column, serial = make_column(c, table.name, definition, table.next_position)
+    if serial:
+        column, sequence = add_sequence(
+            c,
+            table.name,
+            table.schema_id,
+            column,
+            await allocate_ids(c.kv, 1),
+            table.id,
+            set(),
+            identity_options(definition),
+        )
+        c.apply([sequence])
+    later: list[ast.Constraint] = []
+    for constraint in definition.constraints:
+        if isinstance(constraint, ast.DefaultValue):
+            if column.default is not None:
+                raise sql_error(
+                    "42601",
+                    f'multiple default values specified for column "{column.name}" of table "{table.name}"',
+                    position=0 if serial else constraint.pos,
+                )
+            column = msgspec.structs.replace(column, default=deparse(constraint.expr))
+        elif isinstance(constraint, ast.PrimaryKey | ast.Unique | ast.ForeignKey):
+            later.append(msgspec.structs.replace(constraint, columns=(definition.name,)))
+        elif isinstance(constraint, ast.Check):
+            later.append(constraint)
+    source = next((g.expr for g in definition.constraints if isinstance(g, ast.Generated) and g.expr), None)
+    default: Bound | None
+    if source is not None:
+        default, each = bind_generated(c, table, column, source), True
+        column = kept_generated(c, table, column)
+    else:
+        default = _own_default(c, column)
+        column = kept_default(c, column)
+        each = default is not None and _is_for_each_row(column, default)
+    if default is not None and not each:
+        column = msgspec.structs.replace(column, missing=_missing(c, column, default))
+    if column.not_null and column.missing is None and not each:
+        await refuse_nulls(c, table, column)
+    changed = msgspec.structs.replace(
+        table, columns=(*table.columns, column), next_position=table.next_position + 1
+    )
+    if default is not None and each:
+        changed = await filled(c, table, changed, {column.position: default})
+    for constraint in later:
+        c.apply([changed])
+        changed = await add_constraint(c, changed, ast.AddConstraint(constraint=constraint))
+    return changed
+
+
+def _is_for_each_row(column: ColumnDesc, default: Bound) -> bool:
+    """The text of a user's type cannot be read without the catalogue, and a domain judges only rows that there are."""
+    return is_volatile(default) or column.type_oid >= USER_TYPES or bool(column.domain_id)
+
+
+def _own_default(c: DdlContext, column: ColumnDesc) -> Bound | None:
+    """The column's default as an expression over the catalogue as it is now, its own sequence included."""
+    if column.default is None and not column.domain_id:
+        return None
+    c.env.session.catalog = c.catalog
+    return must_name_relations(c, default_of(c.statement(), column))
+
+
+def _missing(c: DdlContext, column: ColumnDesc, default: Bound) -> str | None:
+    """The default, evaluated once: older rows have that value for ever (rule D8)."""
+    (value,) = row_tuple(Codegen({}, 0), (default,))((), (), c.env)
+    return None if value is None else types.format_text(column_type(column), value)
+
+
+async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> None:
+    """23502 if there are rows and the column is NULL in them."""
+    codec = TableCodec(table)
+    old = column.position < table.next_position
+
+    async def look(rows: list[Row]) -> None:
+        if any(not old or row[column.position] is None for row in rows):
+            raise contains_nulls(table, column)
+
+    await each_row(c, codec, look)
+
+
+async def _drop_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, *, cascade: bool) -> TableDesc:
+    """The table without the columns that are generated from one that goes: by CASCADE, else 2BP01."""
+    users = [
+        col.name
+        for col in table.columns
+        if not col.hidden and column.name in _named(col.generated, [column.name])
+    ]
+    if users and not cascade:
+        raise sql_error(
+            "2BP01",
+            f"cannot drop column {column.name} of table {table.name} because other objects depend on it",
+            detail=f"column {users[0]} of table {table.name} depends on column {column.name}",
+            hint="Use DROP ... CASCADE to drop the dependent objects too.",
+        )
+    for user in users:
+        c.cascaded.append(f"column {user} of table {table.name}")
+        table = await drop_column(c, table, ast.DropColumn(user, cascade=True))
+        c.apply([table])
+    return table
+
+
+async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -> TableDesc:
+    """DROP COLUMN, with the indexes and constraints that use it."""
+    column = table.column(action.name)
+    if column is None or column.hidden:
+        if action.if_exists:
+            c.note(f'column "{action.name}" of relation "{table.name}" does not exist, skipping')
+            return table
+        raise sql_error("42703", f'column "{action.name}" of relation "{table.name}" does not exist')
+    table = await _drop_generated(c, table, column, cascade=action.cascade)
+    at, on = column.position, f"column {column.name} of table {table.name}"
+    drop_referring(
+        c,
+        [
+            (child, key)
+            for child, key in referring(c, table)
+            if at in key.referenced and not (child.id == table.id and at in key.columns)
+        ],
+        on,
+        on,
+        cascade=action.cascade,
+    )
+    table = again(c, table)
+    table = without(c, table, [key for key in table.foreign_keys if at in key.columns])
+    if table.has_primary_key and at in table.primary.columns:
+        table = await without_primary_key(c, table)
+    kept: list[IndexDesc] = []
+    held = [col.position for col in table.columns if column.name in _named(col.generated, [column.name])]
+    for index in table.indexes:
+        if {column.position, *held} & {*index.columns, *index.include, index.where}:
+            c.discard(table, index)
+        else:
+            kept.append(index)
+    names = [col.name for col in table.columns]
+    checks = tuple(k for k in table.checks if column.name not in check_uses(k, names))
+    changed = msgspec.structs.replace(
+        table,
+        columns=tuple(col for col in table.columns if col.position != column.position),
+        indexes=tuple(kept),
+        checks=checks,
+        statistics=tuple(one for one in table.statistics if not _named(one.expression, [column.name])),
+    )
+    changed = without_unused(changed)
+    if column.sequence_id:
+        before = c.catalog
+        c.txn.delete(sequence_key(column.sequence_id))
+        c.apply([changed], [column.sequence_id])
+        drop_defaults(c, before, f"column {column.name} of table {table.name}", action.cascade)
+    return changed
+
+
+def check_uses(check: CheckDesc, names: list[str]) -> list[str]:
+    """Which of these columns a CHECK names."""
+    return _named(check.expression, names)
+
+
+def _named(expression: str | None, names: list[str]) -> list[str]:
+    """Which of these columns an expression names."""
+    if expression is None:
+        return []
+    expr = parse_expression(expression)
+    return [name for name in names if check_columns(expr, [name])]
+
+
+# --- another type
+
+
+def _needs_no_rewrite(old: types.SqlType, new: types.SqlType) -> bool:
+    """Whether each stored value is one of the new type as it is."""
+    if old.oid == new.oid == 1700:
+        return new.typmod < 0
+    if {old.oid, new.oid} <= {20, 21, 23}:
+        return old.length <= new.length
+    if {old.oid, new.oid} <= {25, 1043}:
+        return new.typmod < 0 or 0 <= old.typmod <= new.typmod
+    return old.oid == new.oid and old.typmod == new.typmod
+
+
+async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> TableDesc:
+    """ALTER COLUMN … TYPE: the rows are rewritten, unless every value is one of the new type already."""
+    old = column_of(table, action.column)
+    if action.type.name in SERIAL and len(action.type.parts) == 1:
+        raise sql_error("42704", f'type "{action.type.name}" does not exist')
+    if old.generated is not None and action.using is not None:
+        raise sql_error(
+            "42611", "cannot specify USING when altering type of generated column", position=action.pos
+        )
+    using = [col for col in table.columns if old.name in _named(col.generated, [old.name])]
+    if not all(col.hidden for col in using):
+        detail = f'Column "{old.name}" is used by a generated column.'
+        message = "cannot alter type of a column used by a generated column"
+        raise sql_error("0A000", message, detail=detail)
+    oid, typmod, _, domain_id = type_of_column(c, msgspec.structs.replace(action.type, pos=0))
+    check_collation(action.collation, oid)
+    if old.identity and old.sequence_id:
+        await alter_owned(c, old.sequence_id, ast.SequenceOptions(type=action.type))
+    new = msgspec.structs.replace(
+        old, type_oid=oid, typmod=typmod, domain_id=domain_id, fields=stored_fields(c.catalog, oid)
+    )
+    value = assign(c.statement(), _converted(c, table, new, action), new)
+    new = _with_default(c, old, new)
+    rewrites = bool(action.using or using or domain_id) or not _needs_no_rewrite(
+        column_type(old), column_type(new)
+    )
+    if rewrites:
+        changed = await _rewrite(c, table, msgspec.structs.replace(new, missing=None), value)
+    else:
+        changed = with_column(table, new)
+        bind_checks(c, changed)
+    c.apply([changed])
+    await test_exclusions(c, changed, changed.indexes)
+    for child, key in _foreign_keys_with(c, changed, old.position):
+        check_types(c, child, key)
+        if rewrites and key.valid:
+            await test_rows(c, child, key)
+    return again(c, changed)
+
+
+def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Bound:
+    """The new value, over the table's columns."""
+    binder = check_binder(c, table, "transform expressions")
+    source = action.using if action.using is not None else ast.ColumnRef((new.name,))
+    bound = binder.bind(source)
+    target = column_type(new)
+    try:
+        return coerce(binder.st, bound, target, "a", position=0)
+    except TxndbError as error:
+        if error.code != "42804":
+            raise
+        named = type_display(target)
+        if action.using is not None:
+            message = (
+                f'result of USING clause for column "{new.name}" cannot be cast automatically to type {named}'
+            )
+            raise sql_error("42804", message, hint="You might need to add an explicit cast.") from None
+        message = f'column "{new.name}" cannot be cast automatically to type {named}'
+        hint = f'You might need to specify "USING {new.name}::{named}".'
+        raise sql_error("42804", message, hint=hint) from None
+
+
+def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc:
+    """The column with its default as one of the new type."""
+    if old.default is None or old.sequence_id:
+        return new
+    st = c.statement()
+    default = default_of(st, old)
+    if default == Const(default.type, None) and not old.domain_id:
+        return msgspec.structs.replace(new, default=None)  # DEFAULT NULL is no default
+    try:
+        coerce(st, default, column_type(new), "a", position=0)
+    except TxndbError as error:
+        if error.code != "42804":
+            raise
+        named = type_display(column_type(new))
+        message = f'default for column "{new.name}" cannot be cast automatically to type {named}'
+        raise sql_error("42804", message) from None
+    if old.default.startswith("'") and old.type_oid != new.type_oid:
+        text = f"{old.default}::{type_display(column_type(old))}"
+        return msgspec.structs.replace(new, default=text)
+    return new
+
+
+async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Bound) -> TableDesc:
+    """The table with its rows and indexes written anew, the column with its new value."""
+    first = await allocate_ids(c.kv, 1 + len(table.indexes))
+    renewed, held = _held_again(c, with_column(table, new), new.name)
+    primary, *indexes = (
+        msgspec.structs.replace(index, id=first + i, classes=classes_after(index, table, renewed))
+        for i, index in enumerate((table.primary, *table.indexes))
+    )
+    changed = msgspec.structs.replace(renewed, primary=primary, indexes=tuple(indexes))
+    gen = Codegen({col.position: col.position for col in table.columns}, 0)
+    cells = [f"r[{p}]" if p != new.position else gen.value(value) for p in range(table.next_position)]
+    convert: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+    checks = [check for check in table.checks if new.name in check_uses(check, [new.name])]
+    tests = [(check, violation_of(c, changed, check)) for check in checks]
+
+    async def change(rows: list[Row]) -> list[Row]:
+        made: list[Row] = await c.x.call(convert, rows)
+        if held is not None:
+            made = await c.x.call(held, made)
+        if new.not_null and any(row[new.position] is None for row in made):
+            raise contains_nulls(changed, new)
+        for check, violating in tests:
+            if check.valid and await c.x.call(violating, made):
+                raise violated(changed, check)
+        return made
+
+    await rewrite_table(c, table, changed, change)
+    for index in (table.primary, *table.indexes):
+        c.discard(table, index)
+    return changed
+
+
+def _held_again(c: DdlContext, table: TableDesc, name: str) -> tuple[TableDesc, Batch | None]:
+    """The table with the hidden columns of indexes that use a column of another type, and what fills them."""
+    using = [col for col in table.columns if col.hidden and name in _named(col.generated, [name])]
+    if not using:
+        return table, None
+    gen = Codegen({col.position: col.position for col in table.columns}, 0)
+    cells = [f"r[{p}]" for p in range(table.next_position)]
+    changed = table
+    for column in using:
+        expr = parse_expression(column.generated or "")
+        value = bind_index_expression(c, table, expr, "index expressions")
+        cells[column.position] = gen.value(value)
+        renewed = msgspec.structs.replace(
+            column,
+            type_oid=value.type.oid,
+            typmod=value.type.typmod,
+            fields=stored_fields(c.catalog, value.type.oid),
+        )
+        changed = with_column(changed, renewed)
+    return changed, gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+
+
+def _foreign_keys_with(
+    c: DdlContext, table: TableDesc, position: int
+) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+    """The foreign keys of a column and those that refer to it, each with its table."""
+    own = [(table, key) for key in table.foreign_keys if position in key.columns]
+    to_itself = [(table, key) for key in table.foreign_keys if key.table_id == table.id]
+    others = [(child, key) for child, key in referring(c, table) if child.id != table.id]
+    return own + [(child, key) for child, key in to_itself + others if position in key.referenced]
+
+
+# --- identity and generated columns
+
+
+async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity) -> TableDesc:
+    """ADD GENERATED … AS IDENTITY, SET GENERATED, DROP IDENTITY."""
+    column = column_of(table, action.column)
+    named = f'column "{column.name}" of relation "{table.name}"'
+    if action.add:
+        return await _add_identity(c, table, column, action)
+    if not column.identity:
+        if action.if_exists:
+            c.note(f"{named} is not an identity column, skipping")
+            return table
+        raise sql_error("55000", f"{named} is not an identity column")
+    if action.identity == "":
+        c.txn.delete(sequence_key(column.sequence_id))
+        plain = msgspec.structs.replace(column, identity="", default=None, sequence_id=0)
+        c.apply([with_column(table, plain)], [column.sequence_id])
+        return again(c, table)
+    if action.options is not None:
+        await alter_owned(c, column.sequence_id, action.options)
+        table = again(c, table)
+        column = column_of(table, action.column)
+    return with_column(table, msgspec.structs.replace(column, identity=action.identity or column.identity))
+
+
+async def _add_identity(
+    c: DdlContext, table: TableDesc, column: ColumnDesc, action: ast.SetIdentity
+) -> TableDesc:
+    named = f'column "{column.name}" of relation "{table.name}"'
+    if column.type_oid not in (20, 21, 23):
+        raise sql_error("22023", "identity column type must be smallint, integer, or bigint")
+    if not column.not_null:
+        raise sql_error("55000", f"{named} must be declared NOT NULL before identity can be added")
+    if column.identity:
+        raise sql_error("55000", f"{named} is already an identity column")
+    if column.default is not None:
+        raise sql_error("55000", f"{named} already has a default value")
+    sequence_id = await allocate_ids(c.kv, 1)
+    column, sequence = add_sequence(
+        c, table.name, table.schema_id, column, sequence_id, table.id, set(), action.options
+    )
+    c.apply([sequence])
+    return with_column(table, msgspec.structs.replace(column, identity=action.identity))
+
+
+async def drop_expression(c: DdlContext, table: TableDesc, action: ast.DropExpression) -> TableDesc:
+    """DROP EXPRESSION."""
+    column = column_of(table, action.column)
+    if column.generated is None:
+        message = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
+        if not action.if_exists:
+            raise sql_error("55000", message)
+        c.note(f"{message}, skipping")
+        return table
+    return with_column(table, msgspec.structs.replace(column, generated=None))

@@ -1,0 +1,155 @@
+"""CREATE and ALTER of composite types, and what a change of a row type does to the tables that store its values."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.names import find_stored_type
+from txndb.sql.catalog.rowtypes import stored_fields
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.mentions import bound_mentions, kept_texts
+from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.optimizer.routine_bodies import declared_type, located_in
+from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import AlterComposite, Body, CreateComposite
+from txndb.sql.types.core import ROW_TYPES, element_of, format_type, type_owner
+
+
+async def create_composite(c: DdlContext, node: CreateComposite) -> str:
+    """CREATE TYPE … AS (…)."""
+    c.needs("types", node.pos)
+    must_be_here(c.info, node.name)
+    name, here, schema_id = node.name.name, c.info.database_id, await schema_for(c, node.name, "PERMANENT")
+    if c.catalog.type(here, name, schema_id) is not None or c.catalog.name_taken(here, schema_id, name):
+        raise sql_error("42710", f'type "{name}" already exists')
+    made = c.owned(TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, composite=True))
+    for attribute in node.attributes:
+        made = _with_attribute(c, made, attribute)
+    c.apply([made])
+    return "CREATE TYPE"
+
+
+def _attribute(c: DdlContext, position: int, name: str, node: ast.TypeName) -> ColumnDesc:
+    with located_in(Body("")):
+        type_, domain_id = declared_type(c.statement(), node)
+    if (element_of(type_) or type_).category in "PX":
+        raise sql_error("42P16", f'column "{name}" has pseudo-type {type_}')
+    return ColumnDesc(position, name, type_.oid, type_.typmod, domain_id=domain_id)
+
+
+def _must_be_free(found: TypeDesc, name: str) -> None:
+    if any(column.name == name for column in found.columns):
+        raise sql_error("42701", f'column "{name}" of relation "{found.name}" already exists')
+
+
+def _with_attribute(c: DdlContext, found: TypeDesc, node: ast.ColumnDef) -> TypeDesc:
+    if node.constraints:
+        raise sql_error("42601", "an attribute can have no constraint", position=node.constraints[0].pos)
+    _must_be_free(found, node.name)
+    column = _attribute(c, found.next_position, node.name, node.type)
+    return replace(found, columns=(*found.columns, column), next_position=found.next_position + 1)
+
+
+async def alter_composite(c: DdlContext, node: AlterComposite) -> str:
+    """ALTER TYPE … ADD, DROP, RENAME and ALTER ATTRIBUTE."""
+    found = find_stored_type(CatalogContext(c.catalog, c.info), node.name.parts)
+    if found is None or not found.composite:
+        c.statement().find_relation(replace(node.name, pos=0))
+        raise sql_error("42809", f'"{node.name.name}" is not a composite type')
+    c.authority.must_own(found)
+    for action in node.actions:
+        found = (
+            _with_attribute(c, found, action.column)
+            if isinstance(action, ast.AddColumn)
+            else _changed(c, found, action)
+        )
+    c.apply([found])
+    return "ALTER TYPE"
+
+
+def _changed(c: DdlContext, found: TypeDesc, action: ast.AlterAction) -> TypeDesc:
+    columns = {column.name: column for column in found.columns}
+    match action:
+        case ast.DropColumn(name=name) if name in columns:
+            del columns[name]
+        case ast.DropColumn(name=name, if_exists=True):
+            c.note(f'column "{name}" of relation "{found.name}" does not exist, skipping')
+        case ast.RenameColumn(old=name) if name in columns:
+            _must_be_free(found, action.new)
+            columns[name] = replace(columns[name], name=action.new)
+        case ast.SetType(column=name) if name in columns:
+            columns[name] = _attribute(c, columns[name].position, name, action.type)
+        case ast.DropColumn(name=name) | ast.RenameColumn(old=name) | ast.SetType(column=name):
+            raise sql_error("42703", f'column "{name}" of relation "{found.name}" does not exist')
+    return replace(found, columns=tuple(columns.values()))
+
+
+def keep_fields_in_step(c: DdlContext, before: Catalog) -> None:
+    """After any DDL: `ColumnDesc.fields` are the attributes that their types have now."""
+    changed = [d for d in c.catalog.descriptors.values() if before.descriptors.get(d.id) is not d]
+    for owner in changed:
+        if isinstance(owner, TableDesc | TypeDesc):
+            for column in owner.columns:
+                _mark_used(c, replace(column, fields=stored_fields(c.catalog, column.type_oid, (owner.id,))))
+    old = [before.descriptors.get(d.id) for d in changed]
+    if any(getattr(d, "composite", False) or getattr(d, "is_column_type", False) for d in old):
+        for table in c.catalog.tables(c.info.database_id):
+            _refresh(c, table)
+        for domain in c.catalog.types(c.info.database_id):
+            if domain.base_oid >= ROW_TYPES:
+                _must_still_bind(c, domain)
+
+
+def _mark_used(c: DdlContext, column: ColumnDesc) -> None:
+    owner = c.catalog.by_id(type_owner(column.type_oid)) if column.type_oid >= ROW_TYPES else None
+    if isinstance(owner, ViewDesc):
+        raise FeatureNotSupportedError("columns of a view's row type are not supported", position=1)
+    if isinstance(owner, TableDesc) and not owner.is_column_type:
+        c.apply([replace(owner, is_column_type=True)])
+    for field in column.fields:
+        _mark_used(c, field)
+
+
+def _shape(column: ColumnDesc, path: tuple[int, ...] = ()) -> dict[tuple[int, ...], tuple[int, int]]:
+    """The type of each field at any depth, by the positions that lead to it."""
+    found = {path: (column.type_oid, column.typmod)}
+    for field in column.fields:
+        found |= _shape(field, (*path, field.position))
+    return found
+
+
+def _refresh(c: DdlContext, table: TableDesc) -> None:
+    columns = tuple(
+        replace(column, fields=stored_fields(c.catalog, column.type_oid)) for column in table.columns
+    )
+    if columns == table.columns:
+        return
+    c.must_have_settled(table, "ALTER TABLE")
+    keyed = {position for index in (table.primary, *table.indexes) for position in index.columns}
+    for old, new in zip(table.columns, columns, strict=True):
+        was, now = _shape(old), _shape(new)
+        if was != now and (
+            old.position in keyed or any(now.get(path, was[path]) != was[path] for path in was)
+        ):
+            name = format_type(old.type_oid)
+            raise FeatureNotSupportedError(
+                f'cannot alter type "{name}" because column "{table.name}.{old.name}" uses it'
+            )
+    table = replace(table, columns=columns)
+    c.apply([table])
+    _must_still_bind(c, table)
+
+
+def _must_still_bind(c: DdlContext, owner: TableDesc | TypeDesc) -> None:
+    for kept in kept_texts(owner):
+        try:
+            bound_mentions(c, c.catalog, kept)
+        except SqlError as error:
+            message = f'cannot alter a type that the definition of "{owner.name}" depends on'
+            raise sql_error("2BP01", message, detail=error.message) from None

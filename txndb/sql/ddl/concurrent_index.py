@@ -1,0 +1,103 @@
+"""Filling an index beside writers, by many short transactions: the steps of CREATE INDEX CONCURRENTLY.
+
+Rae et al., "Online, Asynchronous Schema Change in F1" (VLDB 2013), §3. An index that is not `valid` is F1's write-only:
+every writer keeps it, no plan reads it. F1's delete-only state before it is not needed: the catalogue changes at one
+timestamp for all nodes (rules D1, D4), so no writer that does not know the index commits after one that does.
+
+Invariants:
+1. A step locks the rows whose entries it writes, so no entry is older than its row.
+2. The key of the next row is written in the same transaction, at the index's own prefix: whoever comes goes on there.
+3. A unique index is complete when a snapshot finds as many entries as rows. Having passed all rows is not enough: who
+   deletes a duplicate that had no entry yet deletes that of its twin.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from txndb.encoding.keys import index_prefix
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.ddl.backfill import NewEntries, duplicate_key
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.indexes import held_values, with_values
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.executor.writer import size_check
+from txndb.txn.api import Lock, ReadView
+
+
+class Place(msgspec.Struct, frozen=True, array_like=True):
+    """Where the next step begins, and how many rows lie before it."""
+
+    key: bytes
+    rows: int = 0
+
+
+class Filling:
+    """One index of one version of its table."""
+
+    def __init__(self, c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
+        self.table = table
+        self._index = index
+        self._codec = TableCodec(msgspec.structs.replace(table, indexes=(index,)))
+        self._place_key = index_prefix(table.id, index.id)
+        held = held_values(c, table, index)
+        self._complete = with_values(table, held) if held else None
+        """Older rows lack the values of its expressions."""
+
+    async def step(self, c: DdlContext, rows_max: int) -> tuple[int, bool]:
+        """Index some more rows; how many are so far, and whether these are all."""
+        primary, txn = self._codec.primary, c.txn
+        (stored,) = await txn.get([self._place_key], Lock.EXCLUSIVE)
+        place = Place(b"") if stored is None else msgspec.msgpack.decode(stored, type=Place)
+        if not place.key.startswith(primary.prefix):  # or the rows were written anew since
+            place = Place(primary.start)
+        lock = Lock.EXCLUSIVE if self._complete else Lock.SHARED
+        pairs = await anext(txn.scan(place.key, primary.end, lock=lock, limit=rows_max), None)
+        if pairs is None:
+            return place.rows, True
+        rows = [self._codec.decode(value) for _, value in pairs]
+        if self._complete:
+            rows = await c.x.map(self._complete, rows)
+            _put(c, [(self._codec.key_of(row), self._codec.encode(row)) for row in rows])
+        await self._write(c, rows)
+        txn.put(self._place_key, msgspec.msgpack.encode(Place(pairs[-1][0] + b"\0", place.rows + len(rows))))
+        return place.rows + len(rows), False
+
+    async def _write(self, c: DdlContext, rows: list[Row]) -> None:
+        codec = self._codec
+        writes = NewEntries(codec, codec.secondary).of(rows)
+        if self._index.unique:
+            found = await c.txn.get([key for key, _ in writes], Lock.EXCLUSIVE)
+            for row, (_, own), value in zip(
+                filter(codec.secondary[0].holds, rows), writes, found, strict=True
+            ):
+                if value not in (None, own):
+                    raise duplicate_key(codec, self._index, row)
+        _put(c, writes)
+
+    async def is_complete(self, view: ReadView) -> bool:
+        """After the last step: whether each row has its entry."""
+        if not self._index.unique:
+            return True
+        codec, index = self._codec, self._codec.secondary[0]
+        lacking = 0
+        async for pairs in view.scan(codec.primary.start, codec.primary.end):
+            lacking += len(pairs) if index.where < 0 else sum(index.holds(codec.decode(v)) for _, v in pairs)
+        async for pairs in view.scan(self._place_key + b"\0", index.end):
+            lacking -= len(pairs)
+        return not lacking
+
+    def end(self, c: DdlContext, *, complete: bool) -> None:
+        """Let plans read the index, or have the steps begin anew."""
+        c.txn.delete(self._place_key)
+        if complete:
+            valid = msgspec.structs.replace(self._index, valid=True)
+            indexes = tuple(valid if one.id == valid.id else one for one in self.table.indexes)
+            c.apply([msgspec.structs.replace(self.table, indexes=indexes)])
+
+
+def _put(c: DdlContext, writes: list[tuple[bytes, bytes]]) -> None:
+    for key, value in writes:
+        size_check(key, value)
+        c.txn.put(key, value)

@@ -1,0 +1,355 @@
+"""Constraints in ALTER TABLE: added over the rows there are, tested later, renamed, dropped."""
+
+from __future__ import annotations
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.dml import default_of
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, IndexDesc, TableDesc, is_rowid, rowid_name
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.backfill import backfill_index, each_row, rewrite_table
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.create import (
+    check_columns,
+    check_name,
+    check_name_free,
+    choose_name,
+    constraint_name,
+    constraint_names,
+    key_index,
+    refuse_forms,
+)
+from txndb.sql.ddl.exclusions import add_exclusion
+from txndb.sql.ddl.foreign_keys import (
+    DEFERRALS,
+    add_foreign_key,
+    drop_referring,
+    referring,
+    test_rows,
+    without,
+)
+from txndb.sql.ddl.indexes import without_unused
+from txndb.sql.ddl.stored import bind_checks, kept_check
+from txndb.sql.executor.codegen import Batch, Codegen, Row
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.parse import ast
+from txndb.sql.types.core import INT8
+
+# --- ADD
+
+
+async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstraint) -> TableDesc:
+    """ADD CONSTRAINT."""
+    match action.constraint:
+        case ast.PrimaryKey() as node:
+            refuse_forms(c, node)
+            return await _add_primary_key(c, table, node)
+        case ast.Unique() as node:
+            refuse_forms(c, node)
+            return await _add_unique(c, table, node)
+        case ast.Exclude() as node:
+            return await add_exclusion(c, table, node)
+        case ast.Check() as node:
+            return await _add_check(c, table, node)
+        case ast.ForeignKey() as node:
+            name = constraint_name(table, node.name, [table.name, *node.columns], "fkey")
+            return await add_foreign_key(c, table, node, name, await allocate_ids(c.kv, 1))
+    raise FeatureNotSupportedError("this constraint is not supported", position=action.pos)
+
+
+def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple[int, ...]:
+    positions: list[int] = []
+    for name in node.columns:
+        column = table.column(name)
+        if column is None or column.hidden:
+            raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
+        if column.position in positions:
+            kind = "primary key" if isinstance(node, ast.PrimaryKey) else "unique"
+            raise sql_error("42701", f'column "{name}" appears twice in {kind} constraint', position=node.pos)
+        positions.append(column.position)
+    return tuple(positions)
+
+
+def _refuse_taken(table: TableDesc, name: str) -> None:
+    """42710 if the table has a constraint of that name."""
+    if name in constraint_names(table):
+        raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
+
+
+def _key_name(c: DdlContext, table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
+    """The name of a new key: among relations for its index, and among the table's constraints."""
+    if given is None:
+        return choose_name(c, table.schema_id, parts, suffix, constraint_names(table))
+    check_name_free(c, table.schema_id, given, set())
+    _refuse_taken(table, given)
+    return given
+
+
+def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> IndexDesc:
+    """The index of USING INDEX, under the constraint's name."""
+    found = next((index for index in table.indexes if index.name == node.using_index), None)
+    if found is None:
+        known = c.catalog.index(c.info.database_id, node.using_index or "", table.schema_id)
+        if known is None:
+            raise sql_error("42704", f'index "{node.using_index}" does not exist', position=node.pos)
+        if known[0].id != table.id:
+            message = f'index "{node.using_index}" does not belong to table "{table.name}"'
+            raise sql_error("55000", message, position=node.pos)
+        found = known[1]
+    if found.constraint:
+        message = f'index "{found.name}" is already associated with a constraint'
+        raise sql_error("55000", message, position=node.pos)
+    if not found.valid:
+        raise sql_error("55000", f'index "{found.name}" is not valid', position=node.pos)
+    if not found.unique:
+        detail = "Cannot create a primary key or unique constraint using such an index."
+        raise sql_error("42809", f'"{found.name}" is not a unique index', detail=detail, position=node.pos)
+    if found.where >= 0 or any(table.column_at(position).hidden for position in found.columns):
+        detail = "Cannot create a primary key or unique constraint using such an index."
+        what = "is a partial index" if found.where >= 0 else "contains expressions"
+        raise sql_error("42809", f'index "{found.name}" {what}', detail=detail, position=node.pos)
+    if any(found.descending):
+        detail = "Cannot create a primary key or unique constraint using such an index."
+        message = f'index "{found.name}" column number 1 does not have default sorting behavior'
+        raise sql_error("42809", message, detail=detail, position=node.pos)
+    if node.name is not None and node.name != found.name:
+        check_name_free(c, table.schema_id, node.name, set())
+        c.note(f'ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index "{found.name}" to "{node.name}"')
+    name = node.name or found.name
+    _refuse_taken(table, name)
+    return msgspec.structs.replace(found, name=name, constraint=True)
+
+
+async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey) -> TableDesc:
+    """The rows are rewritten under the new key; indexes, whose entries name the key, as well."""
+    if table.has_primary_key:
+        raise sql_error(
+            "42P16", f'multiple primary keys for table "{table.name}" are not allowed', position=node.pos
+        )
+    indexes = table.indexes
+    if node.using_index is not None:
+        given = _given_index(c, table, node)
+        positions, name = given.columns, given.name
+        indexes = tuple(index for index in indexes if index.id != given.id)
+    else:
+        positions = _key_positions(table, node)
+        name = _key_name(c, table, node.name, [table.name], "pkey")
+    first = await allocate_ids(c.kv, 1 + len(indexes))
+    primary = IndexDesc(first, name, positions, (False,) * len(positions), True, True)
+    columns = tuple(
+        msgspec.structs.replace(col, not_null=True) if col.position in positions else col
+        for col in table.columns
+        if not is_rowid(col)
+    )
+    indexes = tuple(msgspec.structs.replace(index, id=first + i) for i, index in enumerate(indexes, 1))
+    changed = msgspec.structs.replace(
+        table, columns=columns, primary=primary, has_primary_key=True, indexes=indexes
+    )
+    await rewrite_table(c, table, changed)
+    for index in (table.primary, *table.indexes):
+        c.discard(table, index)
+    return changed
+
+
+async def _add_unique(c: DdlContext, table: TableDesc, node: ast.Unique) -> TableDesc:
+    if node.using_index is not None:
+        given = _given_index(c, table, node)
+        kept = tuple(given if index.id == given.id else index for index in table.indexes)
+        return msgspec.structs.replace(table, indexes=kept)
+    positions = _key_positions(table, node)
+    name = _key_name(c, table, node.name, [table.name, *node.columns], "key")
+    index = key_index(await allocate_ids(c.kv, 1), name, positions, node)
+    await backfill_index(c, table, index)
+    return msgspec.structs.replace(table, indexes=(*table.indexes, index))
+
+
+async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableDesc:
+    if node.name is not None:
+        _refuse_taken(table, node.name)
+    names = [col.name for col in table.columns]
+    name = node.name or check_name(table.name, check_columns(node.expr, names), constraint_names(table))
+    check = CheckDesc(name, node.text or deparse(node.expr), no_inherit=node.no_inherit)
+    violating = violation_of(c, table, check)
+    check = kept_check(c, table, check)
+    if node.valid:
+        await _test_check(c, table, check, violating)
+    else:
+        c.needs("constraints that are NOT VALID", node.pos)
+        check = msgspec.structs.replace(check, valid=False)
+    return msgspec.structs.replace(table, checks=(*table.checks, check))
+
+
+def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
+    """`(rows, p, ctx) -> rows` that violate a CHECK."""
+    (condition,) = bind_checks(c, msgspec.structs.replace(table, checks=(check,)))
+    gen = Codegen({col.position: col.position for col in table.columns}, 0)
+    made: Batch = gen.function("rows, p, ctx", f"[r for r in rows if {gen.falsity(condition)}]")
+    return made
+
+
+def violated(table: TableDesc, check: CheckDesc) -> Exception:
+    """The error for a CHECK that a row does not pass which is there already."""
+    return sql_error(
+        "23514",
+        f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
+        schema="public",
+        table=table.name,
+        constraint=check.name,
+    )
+
+
+async def _test_check(c: DdlContext, table: TableDesc, check: CheckDesc, violating: Batch) -> None:
+    async def look(rows: list[Row]) -> None:
+        if await c.x.call(violating, rows):
+            raise violated(table, check)
+
+    await each_row(c, TableCodec(table), look)
+
+
+# --- VALIDATE, ALTER, RENAME
+
+
+def _refuse_missing(table: TableDesc, name: str, message: str, *, word: str = "of relation") -> None:
+    """What to say of a constraint that is not of the wanted kind, or not there."""
+    if name in constraint_names(table):
+        raise sql_error("42809", f'constraint "{name}" of relation "{table.name}" is not a {message}')
+    raise sql_error("42704", f'constraint "{name}" {word} "{table.name}" does not exist')
+
+
+async def validate_constraint(c: DdlContext, table: TableDesc, action: ast.ValidateConstraint) -> TableDesc:
+    """VALIDATE CONSTRAINT."""
+    for key in table.foreign_keys:
+        if key.name == action.name:
+            if key.valid:
+                return table
+            await test_rows(c, table, key)
+            valid = msgspec.structs.replace(key, valid=True)
+            keys = tuple(valid if one is key else one for one in table.foreign_keys)
+            return msgspec.structs.replace(table, foreign_keys=keys)
+    for check in table.checks:
+        if check.name == action.name:
+            if check.valid:
+                return table
+            await _test_check(c, table, check, violation_of(c, table, check))
+            tested = msgspec.structs.replace(check, valid=True)
+            checks = tuple(tested if one is check else one for one in table.checks)
+            return msgspec.structs.replace(table, checks=checks)
+    _refuse_missing(table, action.name, "foreign key or check constraint")
+    return table
+
+
+async def alter_constraint(c: DdlContext, table: TableDesc, action: ast.AlterConstraint) -> TableDesc:
+    """ALTER CONSTRAINT: when a foreign key is tested."""
+    for key in table.foreign_keys:
+        if key.name == action.name:
+            changed = msgspec.structs.replace(key, deferral=DEFERRALS[action.deferral])
+            keys = tuple(changed if one is key else one for one in table.foreign_keys)
+            return msgspec.structs.replace(table, foreign_keys=keys)
+    _refuse_missing(table, action.name, "foreign key constraint")
+    return table
+
+
+async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameConstraint) -> TableDesc:
+    """RENAME CONSTRAINT, with the index that implements it."""
+    if action.old not in constraint_names(table):
+        raise sql_error("42704", f'constraint "{action.old}" for table "{table.name}" does not exist')
+    for index in (table.primary, *table.indexes):
+        if index.name == action.old and index.constraint:
+            check_name_free(c, table.schema_id, action.new, set())
+            return renamed_index(table, index, action.new)
+    _refuse_taken(table, action.new)
+
+    return msgspec.structs.replace(
+        table,
+        checks=tuple(
+            msgspec.structs.replace(one, name=action.new) if one.name == action.old else one
+            for one in table.checks
+        ),
+        foreign_keys=tuple(
+            msgspec.structs.replace(one, name=action.new) if one.name == action.old else one
+            for one in table.foreign_keys
+        ),
+    )
+
+
+def renamed_index(table: TableDesc, index: IndexDesc, name: str) -> TableDesc:
+    """The table with an index under another name."""
+    renamed = msgspec.structs.replace(index, name=name)
+    if index.id == table.primary.id:
+        return msgspec.structs.replace(table, primary=renamed)
+    kept = tuple(renamed if one.id == index.id else one for one in table.indexes)
+    return msgspec.structs.replace(table, indexes=kept)
+
+
+# --- DROP
+
+
+def again(c: DdlContext, table: TableDesc) -> TableDesc:
+    """The table as it is after a change of others that may have changed it as well."""
+    found = c.catalog.by_id(table.id)
+    assert isinstance(found, TableDesc)
+    return found
+
+
+def _drop_keys_to(c: DdlContext, table: TableDesc, index: IndexDesc, *, cascade: bool) -> TableDesc:
+    """The foreign keys that need an index, which a constraint goes with."""
+    needing = [
+        (child, key) for child, key in referring(c, table) if table.referenced_index(key.referenced) == index
+    ]
+    what = f"constraint {index.name} on table {table.name}"
+    drop_referring(c, needing, what, f"index {index.name}", cascade=cascade)
+    return again(c, table)
+
+
+async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConstraint) -> TableDesc:
+    """DROP CONSTRAINT."""
+    for key in table.foreign_keys:
+        if key.name == action.name:
+            return without(c, table, [key])
+    for index in table.indexes:
+        if index.name == action.name and index.constraint:
+            table = _drop_keys_to(c, table, index, cascade=action.cascade)
+            c.discard(table, index)
+            return without_unused(
+                msgspec.structs.replace(table, indexes=tuple(i for i in table.indexes if i.id != index.id))
+            )
+    if any(k.name == action.name for k in table.checks):
+        return msgspec.structs.replace(table, checks=tuple(k for k in table.checks if k.name != action.name))
+    if table.has_primary_key and table.primary.name == action.name:
+        table = _drop_keys_to(c, table, table.primary, cascade=action.cascade)
+        return await without_primary_key(c, table)
+    if action.if_exists:
+        c.note(f'constraint "{action.name}" of relation "{table.name}" does not exist, skipping')
+        return table
+    raise sql_error("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')
+
+
+async def without_primary_key(c: DdlContext, table: TableDesc) -> TableDesc:
+    """The table with its rows rewritten under hidden row ids."""
+    place = table.next_position
+    rowid = ColumnDesc(place, rowid_name(col.name for col in table.columns), INT8.oid, -1, True, hidden=True)
+    first = await allocate_ids(c.kv, 1 + len(table.indexes))
+    changed = msgspec.structs.replace(
+        table,
+        columns=(*table.columns, rowid),
+        next_position=place + 1,
+        primary=IndexDesc(first, f"{table.name}_rowid", (place,), (False,), True),
+        has_primary_key=False,
+        indexes=tuple(
+            msgspec.structs.replace(index, id=first + i) for i, index in enumerate(table.indexes, 1)
+        ),
+    )
+    gen = Codegen({}, 0)
+    number = gen.value(default_of(c.statement(), rowid))
+    numbered: Batch = gen.function("rows, p, ctx", f"[(*r, {number}) for r in rows]")
+
+    async def with_number(rows: list[Row]) -> list[Row]:
+        made: list[Row] = await c.x.call(numbered, rows)
+        return made
+
+    await rewrite_table(c, table, changed, with_number)
+    for index in (table.primary, *table.indexes):
+        c.discard(table, index)
+    return changed

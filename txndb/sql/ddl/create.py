@@ -1,0 +1,638 @@
+"""CREATE TABLE and CREATE INDEX: descriptors from syntax."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.coerce import resolve_type_name
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.dml import assign, default_of, next_value_text, no_rows
+from txndb.sql.binder.domains import find_domain
+from txndb.sql.binder.expressions import COLLATIONS, ExprBinder, start_of
+from txndb.sql.binder.scope import Scope
+from txndb.sql.catalog.acl.lists import SELECT
+from txndb.sql.catalog.descriptors import (
+    ROWID,
+    CheckDesc,
+    ColumnDesc,
+    DatabaseDesc,
+    IndexDesc,
+    SequenceDesc,
+    TableDesc,
+    ViewDesc,
+    rowid_name,
+)
+from txndb.sql.catalog.rowtypes import stored_fields
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.defaults import must_name_relations
+from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
+from txndb.sql.ddl.lookup import find_table, must_be_here, schema_id_of
+from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
+from txndb.sql.ddl.partitioning.keys import partitioned
+from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
+from txndb.sql.ddl.roles import find_role
+from txndb.sql.ddl.sequences import with_options
+from txndb.sql.ddl.stored import bind_generated, check_binder, kept
+from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.parse import ast
+from txndb.sql.types.builtin import DEFINITIONS
+from txndb.sql.types.core import INT8, MULTIRANGES, RANGE_ELEMENTS, USER_TYPES, SqlType, type_by_oid
+
+NAME_BYTES_MAX = 63
+SERIAL = {"serial": 23, "serial4": 23, "bigserial": 20, "serial8": 20, "smallserial": 21, "serial2": 21}
+_SYSTEM_COLUMNS = frozenset(SYSTEM_COLUMNS)
+_STORABLE = (16, 17, 19, 20, 21, 23, 25, 26, 700, 701, 1042, 1043, 1082, 1114, 1184, 1700, 2950)
+_STORABLE_SINCE_3 = (1186, *RANGE_ELEMENTS, *MULTIRANGES, *(oid for oid in DEFINITIONS if oid != 4072))
+"""Cluster version 3 brought these, and arrays of all."""
+
+
+class _Table:
+    """A table under construction."""
+
+    def __init__(self, c: DdlContext, name: str, schema_id: int, table_id: int) -> None:
+        self.c = c
+        self.name = name
+        self.schema_id = schema_id
+        self.id = table_id
+        self.columns: list[ColumnDesc] = []
+        self.primary: IndexDesc | None = None
+        self.indexes: list[IndexDesc] = []
+        self.checks: list[CheckDesc] = []
+        self.foreign_keys: list[ast.ForeignKey] = []
+        self.sequences: list[SequenceDesc] = []
+        self.taken: set[str] = {name}
+
+    def inherit(self, parents: list[TableDesc]) -> None:
+        """Their columns come before its own."""
+        self.columns = merged_columns(self.c, parents, self.columns)
+        places = {column.sequence_id: column.position for column in self.columns}
+        self.sequences = [
+            msgspec.structs.replace(one, owner_position=places[one.id]) for one in self.sequences
+        ]
+
+    def position(self, column: str, at: int = 0) -> int:
+        for found in self.columns:
+            if found.name == column:
+                return found.position
+        raise sql_error("42703", f'column "{column}" named in key does not exist', position=at)
+
+
+def choose_name(c: DdlContext, schema_id: int, parts: list[str], suffix: str, taken: set[str]) -> str:
+    """PostgreSQL's generated names: table_column_suffix, with a number if it is taken."""
+    name = _numbered(
+        parts,
+        suffix,
+        lambda name: name in taken or c.catalog.name_taken(c.info.database_id, schema_id, name),
+    )
+    taken.add(name)
+    return name
+
+
+def constraint_names(table: TableDesc) -> set[str]:
+    """The names of a table's constraints."""
+    keys = (table.primary, *table.indexes) if table.has_primary_key else table.indexes
+    return {
+        *(index.name for index in keys if index.constraint),
+        *(check.name for check in table.checks),
+        *(key.name for key in table.foreign_keys),
+    }
+
+
+def constraint_name(table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
+    """The name of a new constraint that needs no index: the one given, or PostgreSQL's; 42710 if the table has it."""
+    taken = constraint_names(table)
+    if given is None:
+        return _numbered(parts, suffix, taken.__contains__)
+    if given in taken:
+        raise sql_error("42710", f'constraint "{given}" for relation "{table.name}" already exists')
+    return given
+
+
+def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) -> str:
+    base = "_".join(parts)
+    number = 0
+    while True:
+        tail = f"_{suffix}{number or ''}"
+        name = base.encode()[: NAME_BYTES_MAX - len(tail)].decode(errors="ignore") + tail
+        if not is_taken(name):
+            return name
+        number += 1
+
+
+def check_name_free(c: DdlContext, schema_id: int, name: str, taken: set[str]) -> None:
+    """42P07 if a relation has that name."""
+    if name in taken or c.catalog.name_taken(c.info.database_id, schema_id, name):
+        raise sql_error("42P07", f'relation "{name}" already exists')
+    taken.add(name)
+
+
+async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
+    """CREATE TABLE."""
+    if node.on_commit and node.persistence != "TEMPORARY":
+        raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
+    if node.tablespace not in (None, "pg_default"):
+        raise sql_error("42704", f'tablespace "{node.tablespace}" does not exist')
+    must_be_here(c.info, node.name)
+    schema_id = await schema_for(c, node.name, node.persistence)
+    name = node.name.name
+    if node.if_not_exists and c.catalog.name_taken(c.info.database_id, schema_id, name):
+        c.note(f'relation "{name}" already exists, skipping', "42P07")
+        return "CREATE TABLE"
+    sources = [(like, _like_source(c, like.table)) for like in node.likes]
+    count = 2 + len(node.columns) * 3 + len(node.constraints)
+    count += sum(1 + len(source.columns) + len(source.indexes) for _, source in sources)
+    first = await allocate_ids(c.kv, count)
+    ids = iter(range(first, first + count))
+    table = _Table(c, name, schema_id, next(ids))
+    for at in range(len(node.columns) + 1):
+        for like, source in sources:
+            if like.place == at:
+                _copy_columns(table, like, source, ids)
+        if at < len(node.columns):
+            _add_column(table, node.columns[at], ids)
+    if parents := named_parents(c, node):
+        table.inherit(parents)
+    for like, source in sources:
+        _copy_constraints(table, like, source, ids)
+    for column in node.columns:
+        for constraint in column.constraints:
+            _column_constraint(table, column, constraint, ids)
+    for constraint in node.constraints:
+        _table_constraint(table, constraint, ids)
+    if c.catalog.name_taken(c.info.database_id, schema_id, name):
+        raise sql_error("42P07", f'relation "{name}" already exists')
+    keys = {index.name for index in (table.primary, *table.indexes) if index is not None}
+    for check in table.checks:
+        if check.name in keys:
+            raise sql_error("42710", f'constraint "{check.name}" for relation "{name}" already exists')
+    made = _finish(table, next(ids))
+    c.apply([made, *table.sequences])
+    _validate(c, node, made)
+    made = kept(c, made)
+    if node.partition_by is not None:
+        made = partitioned(c, made, node.partition_by)
+    for stored in made.columns:
+        must_name_relations(c, default_of(c.statement(), stored))
+    for key in table.foreign_keys:
+        key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
+        made = await add_foreign_key(c, made, key, key_name, next(ids), empty=True)
+    await join_parents(c, made, node, parents)
+    return "CREATE TABLE"
+
+
+def _element(type_: SqlType) -> int:
+    return type_.element if type_.category == "A" and type_.array == 0 else type_.oid
+
+
+def is_storable(type_: SqlType) -> bool:
+    """Whether columns may have that type."""
+    element = _element(type_)
+    return element in _STORABLE or element in _STORABLE_SINCE_3 or element >= USER_TYPES
+
+
+def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
+    """(type oid, typmod, whether SERIAL) of a column definition; 0A000 for types that cannot be stored yet."""
+    serial = SERIAL.get(node.name) if len(node.parts) == 1 else None
+    if serial is not None:
+        return serial, -1, True
+    type_ = resolve_type_name(c.statement(), node)
+    element = _element(type_)
+    if not is_storable(type_):
+        raise FeatureNotSupportedError(f"columns of type {type_} are not supported yet", position=node.pos)
+    if type_.element or element in _STORABLE_SINCE_3:
+        c.needs(f"columns of type {type_.base}", node.pos)
+    return type_.oid, type_.typmod, False
+
+
+def type_of_column(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool, int]:
+    """(type oid, typmod, whether SERIAL, id of the domain) of what a column definition says."""
+    domain = find_domain(c.statement(), node.parts)
+    return (*storable_type(c, node), domain.id if domain is not None else 0)
+
+
+def _check_identity(
+    definition: ast.ColumnDef, table: str, node: ast.Generated, type_oid: int, *, serial: bool, again: bool
+) -> None:
+    """Refuse an identity column of another type than an integer, or with another value."""
+    of = f'column "{definition.name}" of table "{table}"'
+    if again:
+        raise sql_error("42601", f"multiple identity specifications for {of}", position=node.pos)
+    if serial or any(isinstance(one, ast.DefaultValue) for one in definition.constraints):
+        place = 0 if serial else node.pos
+        raise sql_error("42601", f"both default and identity specified for {of}", position=place)
+    if type_oid not in (20, 21, 23):
+        raise sql_error("22023", "identity column type must be smallint, integer, or bigint")
+
+
+def make_column(
+    c: DdlContext, table_name: str, definition: ast.ColumnDef, position: int
+) -> tuple[ColumnDesc, bool]:
+    """A column's descriptor without its default, and whether it is SERIAL."""
+    if definition.name in _SYSTEM_COLUMNS:
+        raise sql_error("42701", f'column name "{definition.name}" conflicts with a system column name')
+    if definition.name == ROWID:
+        c.needs("a column called rowid", definition.pos)
+    oid, typmod, serial, domain_id = type_of_column(c, definition.type)
+    check_collation(definition.collation, oid)
+    not_null = serial
+    said: bool | None = None
+    identity = ""
+    generated: str | None = None
+    for constraint in definition.constraints:
+        if isinstance(constraint, ast.NotNull):
+            if (said is not None and said is constraint.negated) or (serial and constraint.negated):
+                raise sql_error(
+                    "42601",
+                    f'conflicting NULL/NOT NULL declarations for column "{definition.name}" '
+                    f'of table "{table_name}"',
+                    position=0 if serial else constraint.pos,
+                )
+            said = not constraint.negated
+            not_null = not_null or said
+        elif isinstance(constraint, ast.Generated):
+            if constraint.expr is not None:
+                c.needs("generated columns", constraint.pos)
+                generated = deparse(constraint.expr)
+                continue
+            _check_identity(definition, table_name, constraint, oid, serial=serial, again=bool(identity))
+            serial = not_null = True
+            identity = "a" if constraint.always else "d"
+    if generated is not None:
+        _check_generated(definition, table_name, serial=serial, identity=bool(identity))
+    made = ColumnDesc(
+        position,
+        definition.name,
+        oid,
+        typmod,
+        not_null,
+        identity=identity,
+        generated=generated,
+        domain_id=domain_id,
+        fields=stored_fields(c.catalog, oid),
+    )
+    return made, serial
+
+
+def _check_generated(definition: ast.ColumnDef, table: str, *, serial: bool, identity: bool) -> None:
+    """42601 for a column that is generated and has another value as well."""
+    place = next(one.pos for one in definition.constraints if isinstance(one, ast.Generated) and one.expr)
+    what = "identity" if identity else "default" if serial else ""
+    default = next((one for one in definition.constraints if isinstance(one, ast.DefaultValue)), None)
+    if default is not None:
+        what, place = "default", max(place, default.pos)
+    if what:
+        message = f'both {what} and generation expression specified for column "{definition.name}"'
+        raise sql_error("42601", f'{message} of table "{table}"', position=place)
+
+
+def check_collation(collation: ast.Name | None, type_oid: int) -> None:
+    """Text has the collation "C" and no other."""
+    if collation is None:
+        return
+    if type_by_oid(type_oid).category != "S":
+        raise sql_error(
+            "42804",
+            f"collations are not supported by type {type_by_oid(type_oid)}",
+            position=collation.pos,
+        )
+    if collation.name not in COLLATIONS:
+        raise sql_error(
+            "42704", f'collation "{collation}" for encoding "UTF8" does not exist', position=collation.pos
+        )
+
+
+def identity_options(definition: ast.ColumnDef) -> ast.SequenceOptions | None:
+    """What GENERATED … AS IDENTITY (…) says of its sequence."""
+    return next((one.options for one in definition.constraints if isinstance(one, ast.Generated)), None)
+
+
+def add_sequence(
+    c: DdlContext,
+    table_name: str,
+    schema_id: int,
+    column: ColumnDesc,
+    sequence_id: int,
+    table_id: int,
+    taken: set[str],
+    options: ast.SequenceOptions | None = None,
+) -> tuple[ColumnDesc, SequenceDesc]:
+    """A SERIAL or identity column's sequence and default."""
+    name = choose_name(c, schema_id, [table_name, column.name], "seq", taken)
+    if options is not None and options.name is not None:
+        name = options.name.name
+        if c.catalog.name_taken(c.info.database_id, schema_id, name):
+            raise sql_error("42P07", f'relation "{name}" already exists')
+    limits = {21: 2**15 - 1, 23: 2**31 - 1}
+    sequence = c.owned(
+        SequenceDesc(
+            sequence_id,
+            c.info.database_id,
+            schema_id,
+            name,
+            column.type_oid,
+            max_value=limits.get(column.type_oid, 2**63 - 1),
+            owner_table_id=table_id,
+            owner_position=column.position,
+        )
+    )
+    if options is not None:
+        sequence = with_options(c, sequence, options, new=True)
+    return msgspec.structs.replace(
+        column, default=next_value_text(name), sequence_id=sequence_id, not_null=True
+    ), sequence
+
+
+def _add_column(table: _Table, definition: ast.ColumnDef, ids: Any) -> None:
+    if any(c.name == definition.name for c in table.columns):
+        raise sql_error("42701", f'column "{definition.name}" specified more than once')
+    column, serial = make_column(table.c, table.name, definition, len(table.columns))
+    if serial:
+        column, sequence = add_sequence(
+            table.c,
+            table.name,
+            table.schema_id,
+            column,
+            next(ids),
+            table.id,
+            table.taken,
+            identity_options(definition),
+        )
+        table.sequences.append(sequence)
+    for constraint in definition.constraints:
+        if isinstance(constraint, ast.DefaultValue):
+            if column.default is not None:
+                raise sql_error(
+                    "42601",
+                    f'multiple default values specified for column "{column.name}" of table "{table.name}"',
+                    position=0 if serial else constraint.pos,
+                )
+            column = msgspec.structs.replace(column, default=deparse(constraint.expr))
+    table.columns.append(column)
+
+
+def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
+    """What LIKE names: a table, or the columns of a view or of one of the system's relations."""
+    columns: tuple[ColumnDesc, ...] | None = None
+    found = c.catalog.relation(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
+    virtual = c.virtual.find(name.schema or "pg_catalog", name.name)
+    if found is not None:
+        c.authority.must_have(found, SELECT)
+    if isinstance(found, ViewDesc):
+        columns = found.columns
+    elif found is None and virtual is not None:
+        columns = tuple(
+            ColumnDesc(at, one.name, one.type_oid, -1, one.not_null)
+            for at, one in enumerate(virtual.columns)
+            if not one.hidden
+        )
+    if columns is None:
+        return find_table(c.catalog, c.info, name)
+    return TableDesc(0, 0, 0, name.name, columns, len(columns), IndexDesc(0, "", (), ()), False)
+
+
+def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
+    """The columns of LIKE, with what its options include."""
+    for found in source.columns:
+        if found.hidden:
+            continue
+        if any(c.name == found.name for c in table.columns):
+            raise sql_error("42701", f'column "{found.name}" specified more than once')
+        column = ColumnDesc(
+            len(table.columns),
+            found.name,
+            found.type_oid,
+            found.typmod,
+            found.not_null,
+            domain_id=found.domain_id,
+            fields=stored_fields(table.c.catalog, found.type_oid),
+        )
+        if found.generated is not None and "GENERATED" in like.including:
+            column = msgspec.structs.replace(column, generated=found.generated)
+        elif found.identity and "IDENTITY" in like.including:
+            column = msgspec.structs.replace(column, identity=found.identity)
+            column, sequence = add_sequence(
+                table.c, table.name, table.schema_id, column, next(ids), table.id, table.taken
+            )
+            table.sequences.append(sequence)
+        elif found.default is not None and not found.identity and "DEFAULTS" in like.including:
+            column = msgspec.structs.replace(column, default=found.default)
+        if "COMMENTS" in like.including:
+            column = msgspec.structs.replace(column, comment=found.comment)
+        table.columns.append(column)
+
+
+def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
+    """The CHECKs and indexes of LIKE, as far as its options include them."""
+    if "CONSTRAINTS" in like.including:
+        table.checks += source.checks
+    if "INDEXES" not in like.including:
+        return
+    for index in (source.primary, *source.indexes) if source.has_primary_key else source.indexes:
+        primary = index is source.primary
+        names = [source.column_at(position).name for position in index.columns]
+        for position in (*index.columns, index.where):
+            held = source.column_at(position) if position >= 0 else None
+            if held is not None and held.hidden and all(c.name != held.name for c in table.columns):
+                table.columns.append(msgspec.structs.replace(held, position=len(table.columns)))
+        suffix = "pkey" if primary else "key" if index.constraint else "idx"
+        parts = [table.name] if primary else [table.name, *names]
+        made = msgspec.structs.replace(
+            index,
+            id=next(ids),
+            lasting_id=0,
+            parent_id=0,
+            valid=True,
+            name=choose_name(table.c, table.schema_id, parts, suffix, table.taken),
+            columns=tuple(table.position(name) for name in names),
+            where=table.position(source.column_at(index.where).name) if index.where >= 0 else -1,
+            include=tuple(table.position(source.column_at(p).name) for p in index.include),
+        )
+        if not primary:
+            table.indexes.append(made)
+        elif table.primary is not None:
+            message = f'multiple primary keys for table "{table.name}" are not allowed'
+            raise sql_error("42P16", message, position=like.pos)
+        else:
+            table.primary = made
+
+
+def _column_constraint(table: _Table, definition: ast.ColumnDef, node: ast.Constraint, ids: Any) -> None:
+    match node:
+        case ast.PrimaryKey() | ast.Unique():
+            _key(table, node, (definition.name,), ids)
+        case ast.Check():
+            _check(table, node, [definition.name])
+        case ast.ForeignKey():
+            table.foreign_keys.append(msgspec.structs.replace(node, columns=(definition.name,)))
+
+
+def _table_constraint(table: _Table, node: ast.Constraint, ids: Any) -> None:
+    match node:
+        case ast.PrimaryKey() | ast.Unique():
+            _key(table, node, node.columns, ids)
+        case ast.Check():
+            _check(table, node, [])
+        case ast.ForeignKey():
+            table.foreign_keys.append(node)
+        case _:
+            raise FeatureNotSupportedError("this constraint is not supported", position=node.pos)
+
+
+def refuse_forms(c: DdlContext, node: ast.Unique | ast.PrimaryKey) -> None:
+    """0A000 for keys that are not supported, or that other members do not know."""
+    if isinstance(node, ast.PrimaryKey):
+        if node.deferral:
+            raise FeatureNotSupportedError("deferrable primary keys are not supported", position=node.pos)
+    elif node.deferral or not node.nulls_distinct:
+        c.needs("unique constraints that are deferrable, or NULLS NOT DISTINCT,", node.pos)
+
+
+def key_index(index_id: int, name: str, positions: tuple[int, ...], node: ast.Constraint) -> IndexDesc:
+    """The index of a key."""
+    made = IndexDesc(index_id, name, positions, (False,) * len(positions), True, True)
+    if isinstance(node, ast.Unique) and (node.deferral or not node.nulls_distinct):
+        made = msgspec.structs.replace(
+            made,
+            unique=not node.deferral,
+            nulls_distinct=node.nulls_distinct,
+            deferral=DEFERRALS[node.deferral],
+        )
+    return made
+
+
+def _key(table: _Table, node: ast.PrimaryKey | ast.Unique, columns: tuple[str, ...], ids: Any) -> None:
+    refuse_forms(table.c, node)
+    name, at, primary = node.name, node.pos, isinstance(node, ast.PrimaryKey)
+    positions = tuple(table.position(column, at) for column in columns)
+    if len(set(positions)) != len(positions):
+        raise sql_error("42701", "a column appears twice in a key constraint", position=at)
+    if primary and table.primary is not None:
+        raise sql_error(
+            "42P16", f'multiple primary keys for table "{table.name}" are not allowed', position=at
+        )
+    if name is None:
+        parts = [table.name] if primary else [table.name, *columns]
+        name = choose_name(table.c, table.schema_id, parts, "pkey" if primary else "key", table.taken)
+    else:
+        check_name_free(table.c, table.schema_id, name, table.taken)
+    index = key_index(next(ids), name, positions, node)
+    if primary:
+        table.primary = index
+        table.columns = [
+            msgspec.structs.replace(c, not_null=True) if c.position in positions else c for c in table.columns
+        ]
+    else:
+        table.indexes.append(index)
+
+
+def _check(table: _Table, node: ast.Check, columns: list[str]) -> None:
+    taken = {check.name for check in table.checks}
+    name = node.name
+    if name is None:
+        if not columns:
+            columns = check_columns(node.expr, [c.name for c in table.columns])
+        name = check_name(table.name, columns, taken)
+    elif name in taken:
+        raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
+    table.checks.append(CheckDesc(name, node.text or deparse(node.expr), no_inherit=node.no_inherit))
+
+
+def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:
+    """The column a generated name is made of: the only one the expression uses, else none."""
+    found: list[str] = []
+
+    def visit(node: Any) -> None:
+        if isinstance(node, ast.ColumnRef):
+            if node.parts[-1] in names and node.parts[-1] not in found:
+                found.append(node.parts[-1])
+        elif isinstance(node, ast.Node):
+            for field in node.__struct_fields__:
+                visit(getattr(node, field))
+        elif isinstance(node, tuple):
+            for item in node:
+                visit(item)
+
+    visit(expr)
+    return found if len(found) == 1 else []
+
+
+def check_name(table: str, columns: list[str], taken: set[str]) -> str:
+    """table_column_check, or table_check; numbered if taken."""
+    number = 0
+    while True:
+        name = "_".join([table, *columns, f"check{number or ''}"])
+        if name not in taken:
+            return name
+        number += 1
+
+
+def _finish(table: _Table, fallback_id: int) -> TableDesc:
+    columns = list(table.columns)
+    primary = table.primary
+    if primary is None:
+        position = len(columns)
+        columns.append(
+            ColumnDesc(position, rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
+        )
+        primary = IndexDesc(fallback_id, f"{table.name}_rowid", (position,), (False,), True)
+    return table.c.owned(
+        TableDesc(
+            table.id,
+            table.c.info.database_id,
+            table.schema_id,
+            table.name,
+            tuple(columns),
+            len(columns),
+            primary,
+            table.primary is not None,
+            tuple(table.indexes),
+            tuple(table.checks),
+        )
+    )
+
+
+def _validate(c: DdlContext, node: ast.CreateTable, table: TableDesc) -> None:
+    """Bind every default and CHECK as it is written, so that their errors name their place in the statement; then as
+    it is stored."""
+    st = c.statement()
+    given = [constraint for definition in node.columns for constraint in definition.constraints]
+    for definition in node.columns:
+        column = table.column(definition.name)
+        assert column is not None
+        for constraint in definition.constraints:
+            if isinstance(constraint, ast.DefaultValue):
+                binder = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions")
+                assign(st, binder.bind(constraint.expr), column, start_of(constraint.expr))
+            elif isinstance(constraint, ast.Generated) and constraint.expr is not None:
+                bind_generated(c, table, column, constraint.expr)
+    binder = check_binder(c, table)
+    for constraint in (*given, *node.constraints):
+        if isinstance(constraint, ast.Check):
+            binder.bind_condition(constraint.expr, "CHECK")
+
+
+# --- CREATE DATABASE
+
+
+async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
+    """CREATE DATABASE."""
+    if c.catalog.database(node.name) is not None:
+        if node.if_not_exists:
+            c.note(f'database "{node.name}" already exists, skipping', "42P04")
+            return "CREATE DATABASE"
+        raise sql_error("42P04", f'database "{node.name}" already exists')
+    role = find_role(c, next((one.value or "" for one in node.options if one.name == "owner"), ""))
+    c.authority.must_be_member(role)
+    template = c.catalog.database(
+        next((one.value or "" for one in node.options if one.name == "template"), "")
+    )
+    if template is not None and c.catalog.contents(template.id):
+        hint = "Use BACKUP DATABASE, and RESTORE with new_db_name."
+        raise sql_error("0A000", "copying a template database is not supported", hint=hint)
+    c.apply([DatabaseDesc(await allocate_ids(c.kv, 1), node.name, role.id)])
+    return "CREATE DATABASE"

@@ -1,0 +1,157 @@
+"""CREATE and ALTER DOMAIN."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.binder.coerce import coerce
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.dml import assign, no_rows
+from txndb.sql.binder.domains import base_type, bind_check, find_domain
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.scope import Scope, target_schema_id
+from txndb.sql.catalog.descriptors import CheckDesc, TypeDesc
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.backfill import each_row
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.create import storable_type
+from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.stored import written_out
+from txndb.sql.ddl.types import find_type_named
+from txndb.sql.executor.codegen import Codegen, batch_project
+from txndb.sql.executor.table import TableCodec, column_type
+from txndb.sql.optimizer.routine_bodies import located_in
+from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import AlterDomain, Body, CommentConstraint
+from txndb.sql.plan.expr import Col, Const
+
+
+async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
+    """CREATE DOMAIN."""
+    c.needs("domains", node.pos)
+    must_be_here(c.info, node.name)
+    schema_id = target_schema_id(c.catalog, c.info, node.name)
+    name, here = node.name.name, c.info.database_id
+    if (
+        c.catalog.type(here, name, schema_id) is not None
+        or c.catalog.relation(here, name, schema_id) is not None
+    ):
+        raise sql_error("42710", f'type "{name}" already exists')
+    oid, typmod, serial = storable_type(c, node.type)
+    if serial:
+        raise sql_error("42704", f'type "{node.type.name}" does not exist', position=node.type.pos)
+    domain = c.owned(
+        TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, base_oid=oid, typmod=typmod)
+    )
+    if (below := find_domain(c.statement(), node.type.parts)) is not None:
+        domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
+    for constraint in node.constraints:
+        domain = _constrained(c, domain, constraint)
+    c.apply([domain])
+    return "CREATE DOMAIN"
+
+
+def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) -> TypeDesc:
+    """The domain with one more constraint."""
+    st, type_ = c.statement(), base_type(domain)
+
+    def binder(scope: Scope) -> ExprBinder:
+        return ExprBinder(st, scope, no_rows, clause="check constraints")
+
+    def as_default(expr: ast.Expr) -> None:
+        coerce(st, binder(Scope()).bind(expr), type_, "a", position=constraint.pos)
+
+    def as_check(expr: ast.Expr) -> None:
+        bind_check(st, expr, type_, binder, Const(type_, None))
+
+    match constraint:
+        case ast.NotNull():
+            return msgspec.structs.replace(domain, not_null=not constraint.negated)
+        case ast.DefaultValue():
+            as_default(constraint.expr)
+            return msgspec.structs.replace(
+                domain, default=written_out(st, deparse(constraint.expr), as_default)
+            )
+        case ast.Check():
+            as_check(constraint.expr)
+            taken = {check.name for check in domain.checks}
+            free = (made for n in count() if (made := f"{domain.name}_check{n or ''}") not in taken)
+            if constraint.name in taken:
+                raise _exists(domain, constraint.name)
+            text = written_out(st, constraint.text or deparse(constraint.expr), as_check)
+            check = CheckDesc(constraint.name or next(free), text, constraint.valid)
+            return msgspec.structs.replace(domain, checks=(*domain.checks, check))
+    raise sql_error("42601", "unique constraints not possible for domains", position=constraint.pos)
+
+
+def _exists(domain: TypeDesc, name: str) -> SqlError:
+    return sql_error("42710", f'constraint "{name}" for domain "{domain.name}" already exists')
+
+
+async def alter_domain(c: DdlContext, node: AlterDomain) -> str:
+    """ALTER DOMAIN. What it asks of values from now on is asked of all that are stored."""
+    old = find_type_named(c, node.name)
+    if old is None or not old.base_oid:
+        raise sql_error("42809", f"{node.name} is not a domain")
+    with located_in(Body("")):
+        new = _altered(c, old, node.action)
+    known = {check.expression for check in old.checks if check.valid}
+    checks = tuple(check for check in new.checks if check.valid and check.expression not in known)
+    if checks or new.not_null > old.not_null:
+        await _test_stored(c, replace(new, checks=checks))
+    c.apply([new])
+    return "COMMENT" if isinstance(node.action, CommentConstraint) else "ALTER DOMAIN"
+
+
+def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDesc:
+    checks = {check.name: check for check in domain.checks}
+    match action:
+        case ast.SetDefault(expr=expr):
+            return (
+                _constrained(c, domain, ast.DefaultValue(None, expr))
+                if expr
+                else replace(domain, default=None)
+            )
+        case ast.SetNotNull():
+            return replace(domain, not_null=action.not_null)
+        case ast.AddConstraint():
+            return _constrained(c, domain, action.constraint)
+        case ast.DropConstraint(name=name) if name in checks:
+            del checks[name]
+        case ast.DropConstraint(name=name, if_exists=True):
+            c.note(f'constraint "{name}" of domain "{domain.name}" does not exist, skipping')
+        case ast.ValidateConstraint(name=name) if name in checks:
+            checks[name] = replace(checks[name], valid=True)
+        case CommentConstraint(name=name) if name in checks:
+            checks[name] = replace(checks[name], comment=action.text)
+        case ast.RenameConstraint(old=name) if name in checks:
+            if action.new in checks:
+                raise _exists(domain, action.new)
+            checks[name] = replace(checks[name], name=action.new)
+        case (
+            ast.DropConstraint(name=name)
+            | ast.ValidateConstraint(name=name)
+            | ast.RenameConstraint(old=name)
+            | CommentConstraint(name=name)
+        ):
+            raise sql_error("42704", f'constraint "{name}" of domain "{domain.name}" does not exist')
+    return replace(domain, checks=tuple(checks.values()))
+
+
+async def _test_stored(c: DdlContext, domain: TypeDesc) -> None:
+    """Wherever its values are: in columns, their elements and their fields, also under other domains."""
+    here = c.info.database_id
+    others = [replace(other, checks=(), not_null=False) for other in c.catalog.types(here)]
+    st = c.statement(c.catalog.with_changes([*others, domain], ()))
+    for table in c.catalog.tables(here):
+        values = [assign(st, Col(column_type(column), column.position), column) for column in table.columns]
+        if tests := [value for value in values if not isinstance(value, Col)]:
+            test = batch_project(
+                Codegen({column.position: column.position for column in table.columns}, 0), tests
+            )
+            await each_row(c, TableCodec(table), partial(c.x.call, test))

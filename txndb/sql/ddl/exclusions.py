@@ -1,0 +1,75 @@
+"""EXCLUDE constraints in CREATE TABLE and ALTER TABLE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.queries import output_name
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.ddl.backfill import each_row
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.create import choose_name, constraint_name, constraint_names, create_table
+from txndb.sql.ddl.foreign_keys import DEFERRALS
+from txndb.sql.ddl.indexes import create_index
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.exclusion import Exclusion
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.parse import ast
+
+
+async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> str:
+    """CREATE TABLE; they are added to the table that is made without."""
+    before = c.catalog.descriptors
+    others = tuple(one for one in node.constraints if not isinstance(one, ast.Exclude))
+    tag = await create_table(c, replace(node, constraints=others))
+    for one in node.constraints:
+        if isinstance(one, ast.Exclude):
+            for made in c.catalog.descriptors.values():
+                if isinstance(made, TableDesc) and made.id not in before:
+                    c.apply([await add_exclusion(c, made, one)])
+    return tag
+
+
+async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> TableDesc:
+    """The table with the constraint, tested over its rows."""
+    c.needs("exclusion constraints", node.pos)
+    method = node.index.method
+    if table.strategy or method not in ("btree", "hash", "gist"):
+        where = "on partitioned tables" if table.strategy else f"USING {method}"
+        raise FeatureNotSupportedError(f"exclusion constraints {where} are not supported", position=node.pos)
+    if method != "gist" and set(node.operators) != {"="}:
+        raise sql_error("42809", f"an exclusion constraint USING {method} compares by = alone")
+    parts = [table.name, *(output_name(one.expr).replace("?column?", "expr") for one in node.index.elements)]
+    name = node.name or choose_name(c, table.schema_id, parts, "excl", constraint_names(table))
+    on = ast.Name((c.catalog.descriptors[table.schema_id].name, table.name))
+    await create_index(c, replace(node.index, table=on, name=name, method="btree"))
+    table = table_of(c.catalog, table.id)
+    index = replace(
+        table.indexes[-1],
+        name=constraint_name(table, name, parts, "excl"),
+        constraint=True,
+        method=method,
+        operators=node.operators,
+        deferral=DEFERRALS[node.deferral],
+    )
+    table = replace(table, indexes=(*table.indexes[:-1], index))
+    await test_exclusions(c, table, [index])
+    return table
+
+
+async def test_exclusions(c: DdlContext, table: TableDesc, indexes: Iterable[IndexDesc]) -> None:
+    """23P01 unless the rows keep those of the indexes that are such constraints."""
+    codec, batches = TableCodec(table), []
+    found = [Exclusion(codec, codec.index_codec(index.id)) for index in indexes if index.operators]
+
+    async def keep(rows: list[Row]) -> None:
+        batches.append(rows)
+
+    if found:
+        await each_row(c, codec, keep)
+    for exclusion in found:
+        await exclusion.check_table(batches, c.x)

@@ -1,0 +1,254 @@
+"""Foreign keys in definitions: made, tested over the rows there are, and taken away.
+
+The table that refers keeps the constraint; the table referred to keeps the ids of those that do (`referenced_by`), so
+that whoever changes its rows has looked at them (rule D9).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from txndb.errors import sql_error
+from txndb.sql import types
+from txndb.sql.catalog.acl.checker import denied
+from txndb.sql.catalog.acl.lists import REFERENCES
+from txndb.sql.catalog.descriptors import ColumnDesc, ForeignKeyDesc, SchemaDesc, TableDesc
+from txndb.sql.ddl.backfill import each_row
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import schema_id_of
+from txndb.sql.ddl.temporary import PREFIX
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.foreign_keys import Reference, are_alike, check_children
+from txndb.sql.executor.table import TableCodec, column_type
+from txndb.sql.parse import ast
+
+ACTIONS: Final = {
+    None: "a",
+    "NO ACTION": "a",
+    "RESTRICT": "r",
+    "CASCADE": "c",
+    "SET NULL": "n",
+    "SET DEFAULT": "d",
+}
+SYSTEM_COLUMNS: Final = frozenset(("ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"))
+DEFERRALS: Final = {"": "", "IMMEDIATE": "i", "DEFERRED": "d"}
+
+
+async def add_foreign_key(
+    c: DdlContext, table: TableDesc, node: ast.ForeignKey, name: str, key_id: int, *, empty: bool = False
+) -> TableDesc:
+    """The table with the foreign key, tested over its rows unless there are none or it is NOT VALID. The other table's
+    descriptor is changed here."""
+    c.needs("foreign keys", node.pos)
+    parent = _parent(c, table, node)
+    if table.strategy and not node.valid:
+        raise sql_error("42809", f'cannot add NOT VALID foreign key on partitioned table "{table.name}"')
+    columns = [_column(table, name) for name in node.columns]
+    referenced = _referenced(parent, node)
+    if not c.authority.has_columns(parent, REFERENCES, [column.position for column in referenced]):
+        raise denied(parent)
+    _check_columns(table, parent, node, name, columns, referenced)
+    deleted = tuple(_column(table, column).position for column in dict.fromkeys(node.delete_columns))
+    for position in deleted:
+        if position not in [column.position for column in columns]:
+            raise sql_error(
+                "42P10",
+                f'column "{table.column_at(position).name}" referenced in ON DELETE SET action must be part of '
+                "foreign key",
+            )
+    desc = ForeignKeyDesc(
+        key_id,
+        name,
+        tuple(column.position for column in columns),
+        parent.id,
+        tuple(column.position for column in referenced),
+        ACTIONS[node.on_delete],
+        ACTIONS[node.on_update],
+        "f" if node.match == "FULL" else "s",
+        deleted,
+        DEFERRALS[node.deferral],
+        node.valid,
+    )
+    made = msgspec.structs.replace(table, foreign_keys=(*table.foreign_keys, desc))
+    if parent.id == table.id:
+        parent = made
+    if table.id not in parent.referenced_by:
+        parent = msgspec.structs.replace(parent, referenced_by=(*parent.referenced_by, table.id))
+    if parent.id == table.id:
+        made = parent
+    else:
+        c.apply([parent])
+    if node.valid and not empty:
+        await test_rows(c, made, desc)
+    return made
+
+
+async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> None:
+    """23503 if a row of the table refers to none."""
+    parent = table if desc.table_id == table.id else c.catalog.by_id(desc.table_id)
+    assert isinstance(parent, TableDesc)
+    reference = Reference(c.catalog, table, parent, desc)
+
+    async def look(rows: list[Row]) -> None:
+        await check_children((reference,), [], rows, c.x, catalog=c.catalog)
+
+    await each_row(c, TableCodec(table), look)
+
+
+def _parent(c: DdlContext, table: TableDesc, node: ast.ForeignKey) -> TableDesc:
+    name = node.table
+    if c.virtual.find(name.schema or "pg_catalog", name.name) is not None:
+        raise sql_error("42501", f'permission denied: "{name.name}" is a system catalog')
+    schema_id = schema_id_of(c.catalog, c.info, name)
+    found = c.catalog.relation(c.info.database_id, name.name, schema_id)
+    if found is None and c.catalog.index(c.info.database_id, name.name, schema_id) is None:
+        raise sql_error("42P01", f'relation "{name}" does not exist')
+    if not isinstance(found, TableDesc) or found.query:
+        raise sql_error("42809", f'referenced relation "{name.name}" is not a table')
+    ours, theirs = in_temporary_schema(c, table), in_temporary_schema(c, found)
+    if ours is not theirs:
+        kind = "temporary" if ours else "permanent"
+        raise sql_error("42P16", f"constraints on {kind} tables may reference only {kind} tables")
+    return table if found.id == table.id else found
+
+
+def in_temporary_schema(c: DdlContext, table: TableDesc) -> bool:
+    schema = c.catalog.by_id(table.schema_id)
+    return isinstance(schema, SchemaDesc) and schema.name.startswith(PREFIX)
+
+
+def _column(table: TableDesc, name: str) -> ColumnDesc:
+    column = table.column(name)
+    if column is None and name in SYSTEM_COLUMNS:
+        raise sql_error("0A000", "system columns cannot be used in foreign keys")
+    if column is None or column.hidden:
+        raise sql_error("42703", f'column "{name}" referenced in foreign key constraint does not exist')
+    return column
+
+
+def _referenced(parent: TableDesc, node: ast.ForeignKey) -> list[ColumnDesc]:
+    """The columns referred to: those named, or the primary key."""
+    if node.referenced:
+        return [_column(parent, name) for name in node.referenced]
+    if not parent.has_primary_key:
+        raise sql_error("42704", f'there is no primary key for referenced table "{parent.name}"')
+    return [parent.column_at(position) for position in parent.primary.columns]
+
+
+def _check_columns(
+    table: TableDesc,
+    parent: TableDesc,
+    node: ast.ForeignKey,
+    name: str,
+    columns: Sequence[ColumnDesc],
+    referenced: Sequence[ColumnDesc],
+) -> None:
+    """Refuse columns that cannot be compared, or are no key."""
+    positions = [column.position for column in referenced]
+    if len(set(positions)) < len(positions):
+        raise sql_error("42830", "foreign key referenced-columns list must not contain duplicates")
+    if node.referenced and parent.referenced_index(positions) is None:
+        deferrable = any(index.deferral and set(index.columns) == set(positions) for index in parent.indexes)
+        if deferrable:
+            message = f'cannot use a deferrable unique constraint for referenced table "{parent.name}"'
+            raise sql_error("55000", message)
+        raise sql_error(
+            "42830",
+            f'there is no unique constraint matching given keys for referenced table "{parent.name}"',
+        )
+    if len(columns) != len(referenced):
+        raise sql_error("42830", "number of referencing and referenced columns for foreign key disagree")
+    for ours, theirs in zip(columns, referenced, strict=True):
+        _must_compare(name, ours, theirs, node.pos)
+        if ours.generated is not None and _changes_value(node):
+            raise sql_error("42601", "invalid action for foreign key constraint containing generated column")
+
+
+def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
+    """42804 if the foreign key's columns can no more be compared."""
+    parent = c.catalog.by_id(key.table_id)
+    assert isinstance(parent, TableDesc)
+    for ours, theirs in zip(key.columns, key.referenced, strict=True):
+        _must_compare(key.name, table.column_at(ours), parent.column_at(theirs), 0)
+
+
+def _must_compare(name: str, ours: ColumnDesc, theirs: ColumnDesc, position: int) -> None:
+    """42804 for columns that cannot be compared."""
+    child, target = column_type(ours).with_typmod(-1), column_type(theirs).with_typmod(-1)
+    alike = are_alike(child, target)
+    cast = None if alike else types.find_cast(child, target, "implicit")
+    if not alike and cast is None and child.category + target.category != "DD":
+        raise sql_error(
+            "42804",
+            f'foreign key constraint "{name}" cannot be implemented',
+            detail=f'Key columns "{ours.name}" and "{theirs.name}" are of incompatible types: '
+            f"{child} and {target}.",
+        )
+    if not alike and (cast is None or cast.needs or child.name == "citext"):
+        raise sql_error(
+            "0A000",
+            f"foreign keys from {child} to {target} are not supported",
+            position=position,
+        )
+
+
+def _changes_value(node: ast.ForeignKey) -> bool:
+    return node.on_update in ("CASCADE", "SET NULL", "SET DEFAULT") or node.on_delete in (
+        "SET NULL",
+        "SET DEFAULT",
+    )
+
+
+# --- taking them away
+
+
+def without(c: DdlContext, table: TableDesc, gone: Sequence[ForeignKeyDesc]) -> TableDesc:
+    """The table without some of its foreign keys; the tables they refer to are changed here."""
+    kept = tuple(key for key in table.foreign_keys if key not in gone)
+    table = msgspec.structs.replace(table, foreign_keys=kept)
+    for parent_id in dict.fromkeys(key.table_id for key in gone):
+        if any(key.table_id == parent_id for key in kept):
+            continue
+        parent = table if parent_id == table.id else c.catalog.by_id(parent_id)
+        if isinstance(parent, TableDesc):
+            left = tuple(child for child in parent.referenced_by if child != table.id)
+            changed = msgspec.structs.replace(parent, referenced_by=left)
+            if parent_id == table.id:
+                table = changed
+            else:
+                c.apply([changed])
+    return table
+
+
+def referring(c: DdlContext, parent: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+    """The foreign keys to a table, with the tables that have them."""
+    found: list[tuple[TableDesc, ForeignKeyDesc]] = []
+    for child_id in parent.referenced_by:
+        child = parent if child_id == parent.id else c.catalog.by_id(child_id)
+        if isinstance(child, TableDesc):
+            found += [(child, key) for key in child.foreign_keys if key.table_id == parent.id]
+    return found
+
+
+def drop_referring(
+    c: DdlContext, keys: Sequence[tuple[TableDesc, ForeignKeyDesc]], what: str, on: str, *, cascade: bool
+) -> None:
+    """Foreign keys that need `on`, which goes with `what`: they go as well by CASCADE, else 2BP01."""
+    if not keys:
+        return
+    named = [f"constraint {key.name} on table {child.name}" for child, key in keys if not key.parent_id]
+    if not cascade:
+        raise sql_error(
+            "2BP01",
+            f"cannot drop {what} because other objects depend on it",
+            detail="\n".join(f"{name} depends on {on}" for name in named),
+            hint="Use DROP ... CASCADE to drop the dependent objects too.",
+        )
+    c.cascaded += named
+    for child_id in dict.fromkeys(child.id for child, _ in keys):
+        child = c.catalog.by_id(child_id)
+        if isinstance(child, TableDesc):
+            c.apply([without(c, child, [key for owner, key in keys if owner.id == child_id])])

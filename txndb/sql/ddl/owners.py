@@ -1,0 +1,60 @@
+"""Giving an object to another role, and what goes with its owner."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.acl.checker import as_in
+from txndb.sql.catalog.acl.lists import CREATE, Owned, with_owner
+from txndb.sql.catalog.descriptors import (
+    PUBLIC_SCHEMA_ID,
+    DatabaseDesc,
+    RoleDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+)
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.privileges import must_create_in
+
+
+def store_rights(c: DdlContext, changed: list[Owned]) -> None:
+    """Those of the schema `public` are kept by each database."""
+    c.apply([one for one in changed if one.id != PUBLIC_SCHEMA_ID])
+    for one in changed:
+        if one.id == PUBLIC_SCHEMA_ID:
+            c.apply([replace(c.database, public_owner_id=one.owner_id, public_acl=one.acl)])
+
+
+def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
+    """Nobody can make another role the owner of what that could not have made itself."""
+    may, found = c.authority, as_in(c.catalog, c.info.database_id, found)
+    may.must_own(found)
+    if found.owner_id == heir.id:
+        return
+    may.must_be_member(heir)
+    if isinstance(found, SchemaDesc):
+        may.must_have(c.database, CREATE)
+    elif not isinstance(found, DatabaseDesc):
+        must_create_in(c, found.schema_id, heir.id)
+    elif not may.has_attribute("createdb"):
+        raise sql_error("42501", "permission denied to change owner of database")
+    if isinstance(found, SequenceDesc) and found.owner_table_id:
+        detail = "It belongs to a table, and has that one's owner."
+        raise sql_error("0A000", f'cannot change owner of sequence "{found.name}"', detail=detail)
+    store_rights(c, [with_owner(found, heir.id)])
+
+
+def follow_owners(c: DdlContext, before: Catalog) -> None:
+    """After any DDL: a table's sequences have its owner, and default privileges go with their schema."""
+    now = c.catalog.descriptors
+    for found in now.values():
+        if isinstance(found, SequenceDesc) and isinstance(table := now.get(found.owner_table_id), TableDesc):
+            if table.owner_id != found.owner_id and table is not before.descriptors.get(table.id):
+                c.apply([with_owner(found, table.owner_id)])
+        elif isinstance(found, DatabaseDesc):
+            kept = tuple(one for one in found.default_acls if not one.schema_id or one.schema_id in now)
+            if kept != found.default_acls:
+                c.apply([replace(found, default_acls=kept)])

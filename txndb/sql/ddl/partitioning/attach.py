@@ -1,0 +1,181 @@
+"""A table becomes a child, or ceases to be one: in CREATE TABLE, by ATTACH and DETACH PARTITION, by [NO] INHERIT."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.binder.inheritance import partition_condition
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
+from txndb.sql.catalog.inheritance import (
+    ancestors_of,
+    check_givers,
+    children_of,
+    column_givers,
+    family_of,
+    handed_checks,
+    members_of,
+    table_of,
+)
+from txndb.sql.catalog.partition_bounds import Division
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.ddl.backfill import each_row
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.foreign_keys import in_temporary_schema, referring, test_rows
+from txndb.sql.ddl.lookup import find_table
+from txndb.sql.ddl.partitioning.keys import bound_of
+from txndb.sql.ddl.partitioning.merge_attributes import must_fit, with_handed_checks
+from txndb.sql.ddl.stored import check_binder
+from txndb.sql.executor.codegen import Codegen, Row, batch_filter
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.parse import ast
+from txndb.sql.parse.partitiontree import ForValues
+
+
+def _table(c: DdlContext, name: ast.Name) -> TableDesc:
+    found = find_table(c.catalog, c.info, replace(name, pos=0))
+    c.authority.must_own(found)
+    if found.query:
+        raise sql_error("42809", f'"{found.name}" is not a table')
+    return found
+
+
+def _must_be_partitioned(table: TableDesc) -> None:
+    if not table.strategy:
+        raise sql_error("42P17", f'table "{table.name}" is not partitioned')
+
+
+def _must_be_plain(table: TableDesc) -> None:
+    if table.strategy or table.bound is not None:
+        raise sql_error(
+            "42809", f'"{table.name}" is partitioned or a partition, and takes no part in inheritance'
+        )
+
+
+def named_parents(c: DdlContext, node: ast.CreateTable) -> list[TableDesc]:
+    """Those of a new table."""
+    if node.parents and node.partition_by is not None and node.bound is None:
+        raise sql_error("42P17", "cannot create partitioned table as inheritance child")
+    parents = [_table(c, name) for name in node.parents]
+    for parent in parents:
+        (_must_be_plain if node.bound is None else _must_be_partitioned)(parent)
+    return parents
+
+
+async def join_parents(
+    c: DdlContext, table: TableDesc, node: ast.CreateTable, parents: Sequence[TableDesc]
+) -> None:
+    """A new table, which has their columns."""
+    c.apply([with_handed_checks(c, table, parents)])
+    for parent in parents:
+        await _link(c, table_of(c.catalog, parent.id), table_of(c.catalog, table.id), node.bound)
+
+
+async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForValues | None) -> None:
+    c.needs("partitions and children of tables")
+    if parent.id in child.parent_ids or parent.id in [one.id for one in family_of(c.catalog, child)]:
+        raise sql_error("42P07", f'"{child.name}" would inherit from "{parent.name}" twice, or from itself')
+    if in_temporary_schema(c, parent) != in_temporary_schema(c, child):
+        code = "42809" if values or in_temporary_schema(c, parent) else "0A000"
+        raise sql_error(code, "a table and its parent must both be temporary, or neither")
+    must_fit(child, parent)
+    child = replace(child, parent_ids=(*child.parent_ids, parent.id))
+    if values is None:
+        c.apply([child, replace(parent, child_ids=tuple(sorted((*parent.child_ids, child.id))))])
+        return
+    child = replace(
+        child,
+        bound=await bound_of(c, parent, child.name, values),
+        columns=tuple(replace(column, local=column.hidden) for column in child.columns),
+        checks=tuple(replace(check, local=check.name not in handed_checks(parent)) for check in child.checks),
+    )
+    division = Division(parent, [*children_of(c.catalog, parent), child])
+    c.apply([child, replace(parent, child_ids=division.in_order())])
+    for tested in dict.fromkeys(filter(None, (child.id, division.default))):
+        for member in members_of(c.catalog, table_of(c.catalog, tested)):
+            await _test_bounds(c, member)
+
+
+async def _test_bounds(c: DdlContext, table: TableDesc) -> None:
+    gen = Codegen({column.position: column.position for column in table.columns}, 0)
+    within = batch_filter(gen, (partition_condition(check_binder(c, table), table),))
+
+    async def look(rows: list[Row]) -> None:
+        if len(await c.x.call(within, rows)) < len(rows):
+            message = f'partition constraint of relation "{table.name}" is violated by some row'
+            raise sql_error("23514", message, table=table.name)
+
+    await each_row(c, TableCodec(table), look)
+
+
+def _unlink(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+    if parent.id not in child.parent_ids:
+        raise sql_error("42P01", f'relation "{child.name}" is no partition or child of "{parent.name}"')
+    c.apply([without_parent(c.catalog, child, parent.id), without_child(parent, child.id)])
+
+
+def without_parent(catalog: Catalog, child: TableDesc, parent_id: int) -> TableDesc:
+    """What it had from that parent alone becomes its own; but triggers go."""
+    child = replace(child, parent_ids=tuple(one for one in child.parent_ids if one != parent_id))
+    return replace(
+        child,
+        bound=None,
+        referenced_above=False,
+        columns=tuple(
+            replace(one, local=one.local or not column_givers(catalog, child, one.name))
+            for one in child.columns
+        ),
+        checks=tuple(
+            replace(one, local=one.local or not check_givers(catalog, child, one.name))
+            for one in child.checks
+        ),
+        primary=replace(child.primary, parent_id=0),
+        indexes=tuple(replace(index, parent_id=0) for index in child.indexes),
+        foreign_keys=tuple(replace(key, parent_id=0) for key in child.foreign_keys),
+        triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id),
+    )
+
+
+def without_child(parent: TableDesc, child_id: int) -> TableDesc:
+    return replace(parent, child_ids=tuple(one for one in parent.child_ids if one != child_id))
+
+
+def referring_above(c: DdlContext, table: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:
+    """The foreign keys to a table, and to those of which it is a partition."""
+    return [found for one in (table, *ancestors_of(c.catalog, table)) for found in referring(c, one)]
+
+
+async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDesc:
+    """ATTACH PARTITION."""
+    _must_be_partitioned(table)
+    child = _table(c, action.name)
+    if child.parent_ids or (child.child_ids and not child.strategy):
+        raise sql_error("42809", f'"{child.name}" is already a partition, or takes part in inheritance')
+    await _link(c, table, child, action.bound)
+    return table_of(c.catalog, table.id)
+
+
+async def detach(c: DdlContext, table: TableDesc, action: ast.Detach) -> TableDesc:
+    """DETACH PARTITION; 23503 if one of its rows is referred to."""
+    _must_be_partitioned(table)
+    for key in table.foreign_keys:  # a test that waits would no longer look into the partition
+        c.must_have_settled(table_of(c.catalog, key.table_id), "ALTER TABLE")
+    _unlink(c, table, _table(c, action.name))
+    table = table_of(c.catalog, table.id)
+    for other, key in referring_above(c, table):
+        await test_rows(c, other, key)
+    return table
+
+
+async def inherit(c: DdlContext, table: TableDesc, action: ast.Inherit) -> TableDesc:
+    """INHERIT and NO INHERIT."""
+    _must_be_plain(table)
+    parent = _table(c, action.parent)
+    if action.on:
+        _must_be_plain(parent)
+        await _link(c, parent, table, None)
+    else:
+        _unlink(c, parent, table)
+    return table_of(c.catalog, table.id)

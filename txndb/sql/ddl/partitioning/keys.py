@@ -1,0 +1,135 @@
+"""PARTITION BY and FOR VALUES: keys and bounds from syntax."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.dml import bind_default
+from txndb.sql.binder.expressions import start_of
+from txndb.sql.catalog.descriptors import ColumnDesc, Datum, KeyPart, PartitionBound, TableDesc
+from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.partition_bounds import datum_of, division_of
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.foreign_keys import SYSTEM_COLUMNS
+from txndb.sql.ddl.stored import bind_index_expression, check_binder, written_out
+from txndb.sql.executor.codegen import Codegen, row_tuple
+from txndb.sql.parse import ast
+from txndb.sql.parse.partitiontree import ForValues, PartitionBy
+from txndb.sql.parse.walk import nodes_in
+from txndb.sql.plan.expr import Col, columns_of, walk
+from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.hashing import is_hashed
+from txndb.sql.types.ordering import compares
+
+KEY_PARTS_MAX: Final = 32
+
+
+def partitioned(c: DdlContext, table: TableDesc, node: PartitionBy) -> TableDesc:
+    """The new table with its key."""
+    c.needs("partitioned tables", node.pos)
+    if node.strategy not in ("range", "list", "hash"):
+        raise sql_error("22023", f'unrecognized partitioning strategy "{node.strategy}"')
+    if len(node.elements) > KEY_PARTS_MAX:
+        raise sql_error("54011", f"a partition key has at most {KEY_PARTS_MAX} columns")
+    if node.strategy == "list" and len(node.elements) > 1:
+        raise sql_error("42P17", "the key of a list has one column")
+    key = tuple(_key_part(c, table, element, node.strategy) for element in node.elements)
+    return replace(table, strategy=node.strategy, partition_key=key)
+
+
+def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strategy: str) -> KeyPart:
+    expr, what = element.expr, "partition key expressions"
+    if any(isinstance(n, ast.ColumnRef) and n.parts[-1] in SYSTEM_COLUMNS for n in nodes_in(expr)):
+        raise sql_error("42P17", "cannot use system column in partition key", position=element.pos)
+    bound = bind_index_expression(c, table, expr, what)
+    type_, used = bound.type, [table.column_at(position) for position in columns_of(bound)]
+    if not used or any(column.generated is not None for column in used):
+        raise sql_error("42P17", "a partition key cannot be constant, or use a generated column")
+    if type_.category == "P":
+        raise sql_error("42P16", f"a partition key has pseudo-type {type_}")
+    if not compares(type_):
+        raise sql_error("42704", f"data type {type_} has no default operator class")
+    if element.opclass not in ("", f"{type_.name}_ops"):
+        raise FeatureNotSupportedError(
+            "operator classes in partition keys are not supported", position=element.pos
+        )
+    if any("record" in node.type.row_kind for node in walk(bound)) or (
+        strategy == "hash" and not is_hashed(type_)
+    ):
+        raise FeatureNotSupportedError(
+            f"partitioning by {strategy} of {type_} is not supported", position=element.pos
+        )
+    if isinstance(bound, Col):
+        return KeyPart(quote_identifier(bound.name), type_.oid, type_.typmod, bound.name)
+    binder = check_binder(c, table, what)
+    return KeyPart(written_out(binder.st, deparse(expr), binder.bind_known), type_.oid, type_.typmod)
+
+
+def key_columns(table: TableDesc) -> set[str]:
+    """Those that its partition key uses."""
+    nodes = nodes_in(tuple(parse_expression(part.expression) for part in table.partition_key))
+    return {node.parts[-1] for node in nodes if isinstance(node, ast.ColumnRef)}
+
+
+async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues) -> PartitionBound:
+    """That of a new partition; 42P17 unless there is room for it."""
+    if node.strategy != parent.strategy and (node.strategy or parent.strategy == "hash"):
+        raise sql_error(
+            "42P16",
+            f"invalid bound specification for a {parent.strategy} partition",
+            position=node.pos if node.strategy else 0,
+        )
+    division, made = division_of(c.catalog, parent), PartitionBound()
+    if node.strategy == "hash":
+        if node.remainder >= node.modulus:
+            raise sql_error("42P16", "remainder for hash partition must be less than modulus")
+        if any(other % node.modulus and node.modulus % other for other in division.hashed):
+            raise sql_error("42P17", "each modulus of a table's partitions must divide the next larger one")
+        made = PartitionBound(modulus=node.modulus, remainder=node.remainder)
+    elif node.strategy == "list":
+        made = PartitionBound(
+            tuple(dict.fromkeys([await _datum(c, parent, parent.partition_key[0], v) for v in node.values]))
+        )
+    elif node.strategy == "range":
+        made = PartitionBound(await _end(c, parent, node.values), await _end(c, parent, node.upper))
+    position = start_of(node.values[0]) if node.values else node.pos
+    if any(low >= high for low, high in division.spans(made)):
+        raise sql_error("42P17", f'empty range bound specified for partition "{name}"', position=position)
+    if other := division.overlapping(made):
+        message = f'partition "{name}" would overlap partition "{table_of(c.catalog, other).name}"'
+        raise sql_error("42P17", message, position=position)
+    return made
+
+
+async def _end(c: DdlContext, parent: TableDesc, exprs: Sequence[ast.Expr]) -> tuple[Datum, ...]:
+    if len(exprs) != len(parent.partition_key):
+        raise sql_error("42P16", "FROM and TO need one value for each column of the partition key")
+    made: list[Datum] = []
+    for part, expr in zip(parent.partition_key, exprs, strict=True):
+        if isinstance(expr, ast.ColumnRef) and expr.parts in (("minvalue",), ("maxvalue",)):
+            datum = Datum(word=expr.parts[0].upper())
+        else:
+            datum = await _datum(c, parent, part, expr)
+        if datum.word == "NULL":
+            raise sql_error("42P17", "cannot specify NULL in range bound")
+        if made and made[-1].word not in ("", datum.word):
+            raise sql_error("42804", f"only {made[-1].word} can follow {made[-1].word}", position=expr.pos)
+        made.append(datum)
+    return tuple(made)
+
+
+async def _datum(c: DdlContext, parent: TableDesc, part: KeyPart, expr: ast.Expr) -> Datum:
+    for node in nodes_in(expr):
+        if isinstance(node, ast.ColumnRef):
+            raise FeatureNotSupportedError("a partition's bound cannot name a column", position=node.pos)
+    column = parent.column(part.column) or ColumnDesc(0, part.expression, part.type_oid, part.typmod)
+    bound = bind_default(c.statement(), column, expr)
+    (value,) = await c.x.call(row_tuple(Codegen({}, 0), (bound,)), ())
+    return datum_of(type_by_oid(part.type_oid), value)

@@ -1,0 +1,141 @@
+"""The columns and CHECKs that a table has from its parents, merged with each other and with its own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.binder.deparse import quote_literal
+from txndb.sql.binder.dml import next_value_text
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, SequenceDesc, TableDesc
+from txndb.sql.catalog.inheritance import handed_checks, shown_columns
+from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.ddl.context import DdlContext
+
+
+def handed_column(c: DdlContext, column: ColumnDesc) -> ColumnDesc:
+    """As a child gets it: it draws from the sequence of a SERIAL, and has no identity."""
+    default = None if column.identity else column.default
+    own = c.catalog.by_id(column.sequence_id) if column.sequence_id else None
+    if isinstance(own, SequenceDesc) and default == next_value_text(own.name):
+        name = ".".join(map(quote_identifier, (c.catalog.descriptors[own.schema_id].name, own.name)))
+        default = f"nextval({quote_literal(name)}::regclass)"
+    return replace(
+        column, default=default, missing=None, sequence_id=0, identity="", comment="", local=False, acl=()
+    )
+
+
+def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
+    """42804 unless they are of one type."""
+    if (one.type_oid, one.typmod, one.domain_id) != (other.type_oid, other.typmod, other.domain_id):
+        raise sql_error("42804", f'column "{one.name}" has a type conflict')
+
+
+def same_text(one: str | None, other: str | None) -> bool:
+    """Whether two kept expressions are written alike."""
+    return one == other or bool(one and other and parse_expression(one) == parse_expression(other))
+
+
+def merged_columns(
+    c: DdlContext, parents: Sequence[TableDesc], own: Sequence[ColumnDesc]
+) -> list[ColumnDesc]:
+    """Those of a new table: the parents' first."""
+    made: dict[str, ColumnDesc] = {}
+    decided = {column.name for column in own if column.default is not None}
+    for column in [handed_column(c, one) for parent in parents for one in shown_columns(parent).values()]:
+        name, known = column.name, made.setdefault(column.name, column)
+        if known is column:
+            continue
+        c.note(f'merging multiple inherited definitions of column "{name}"')
+        must_be_alike(known, column)
+        if (known.generated is None) != (column.generated is None):
+            raise sql_error("42804", f'inherited column "{name}" has a generation conflict')
+        values = known.default or known.generated, column.default or column.generated
+        if all(values) and not same_text(*values) and name not in decided:
+            raise sql_error("42611", f'column "{name}" inherits conflicting default values')
+        made[name] = replace(
+            known, not_null=known.not_null or column.not_null, default=known.default or column.default
+        )
+    for column in own:
+        if column.name in made:
+            moves = list(made).index(column.name) != column.position
+            made[column.name] = _with_own(
+                c, made[column.name], column, partition=bool(parents[0].strategy), moves=moves
+            )
+        elif parents[0].strategy:
+            raise sql_error("42703", f'column "{column.name}" does not exist')
+        else:
+            made[column.name] = column
+    return [replace(column, position=at) for at, column in enumerate(made.values())]
+
+
+def _with_own(
+    c: DdlContext, handed: ColumnDesc, own: ColumnDesc, *, partition: bool, moves: bool
+) -> ColumnDesc:
+    if not partition:
+        c.note(f'{"moving and " * moves}merging column "{own.name}" with inherited definition')
+        must_be_alike(handed, own)
+    if handed.generated is not None and (own.generated or own.default):
+        raise sql_error(
+            "42611", f'column "{own.name}" is generated in the parent, and cannot have another value'
+        )
+    return replace(
+        handed if partition else own,
+        not_null=handed.not_null or own.not_null,
+        default=None if own.generated else own.default or handed.default,
+        generated=handed.generated or own.generated,
+    )
+
+
+def must_merge(table: TableDesc, own: CheckDesc, handed: CheckDesc, code: str = "42710") -> None:
+    """A table's CHECK can stand for its parent's of the same name."""
+    of = f'constraint "{own.name}" of relation "{table.name}"'
+    if not same_text(own.expression, handed.expression):
+        raise sql_error(code, f"{of} differs from the inherited one")
+    if own.no_inherit or (handed.valid and not own.valid):
+        raise sql_error("42P17", f"{of} is NO INHERIT or NOT VALID, and the inherited one is not")
+
+
+def note_merged(c: DdlContext, check: CheckDesc) -> None:
+    c.note(f'merging constraint "{check.name}" with inherited definition')
+
+
+def with_check(table: TableDesc, check: CheckDesc) -> TableDesc:
+    """The table with this one in the place of its namesake."""
+    return replace(table, checks=tuple(check if one.name == check.name else one for one in table.checks))
+
+
+def with_handed_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableDesc]) -> TableDesc:
+    """A new table, which has no rows to test."""
+    made = {check.name: check for check in table.checks}
+    for check in [one for parent in parents for one in handed_checks(parent).values()]:
+        own = made.setdefault(check.name, CheckDesc(check.name, check.expression, local=False))
+        must_merge(table, own, check)
+        if own.local:
+            note_merged(c, own)
+    return replace(table, checks=tuple(made.values()))
+
+
+def must_fit(child: TableDesc, parent: TableDesc) -> None:
+    """42804 unless a table has all that a child of that parent would have."""
+    columns, checks = shown_columns(child), {check.name: check for check in child.checks}
+    if parent.strategy and (more := columns.keys() - shown_columns(parent).keys()):
+        raise sql_error(
+            "42804", f'table "{child.name}" has column "{min(more)}", and "{parent.name}" has not'
+        )
+    for name, column in shown_columns(parent).items():
+        own = columns.get(name)
+        if own is None:
+            raise sql_error("42804", f'child table is missing column "{name}"')
+        must_be_alike(own, column)
+        if column.not_null and not own.not_null:
+            raise sql_error("42804", f'column "{name}" in child table must be marked NOT NULL')
+        if column.generated is not None and not same_text(own.generated, column.generated):
+            raise sql_error("42804", f'column "{name}" in child table must be generated as in the parent')
+    for name, check in handed_checks(parent).items():
+        if name not in checks:
+            raise sql_error("42804", f'child table is missing constraint "{name}"')
+        must_merge(child, checks[name], check, "42804")

@@ -1,0 +1,135 @@
+"""The right that each DDL statement needs before it begins. One that is not listed is for superusers.
+
+CREATE on a schema is asked for where a new object's schema is chosen (`target_schema_id`), and rights on further
+objects where those are found. What does not exist is left to the statement, which says so.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.acl.lists import CREATE, USAGE, Owned
+from txndb.sql.catalog.descriptors import Descriptor, FunctionDesc, SchemaDesc, TypeDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import must_own_named, schema_id_of
+from txndb.sql.parse import acltree, ast, objecttree, routinetree
+from txndb.sql.types.core import USER_TYPES, type_owner
+
+_ASK_THEMSELVES: Final = (
+    *(
+        ast.CreateTable,
+        ast.CreateTableAs,
+        ast.CreateView,
+        ast.CreateSequence,
+        ast.CreateEnum,
+        ast.CreateDomain,
+    ),
+    *(ast.Drop, ast.Truncate, ast.Owner, objecttree.ChangeStatistics),
+    *(routinetree.CreateComposite, routinetree.AlterComposite),
+    *(routinetree.CreateTrigger, routinetree.AlterTrigger, routinetree.DropTrigger),
+    *(
+        routinetree.CreateRoutine,
+        routinetree.CreateAggregate,
+        routinetree.AlterRoutine,
+        routinetree.DropRoutine,
+    ),
+    *(acltree.CreateRole, acltree.AlterRole, acltree.DropRole, acltree.GrantRole),
+    *(acltree.Grant, acltree.DefaultPrivileges, acltree.ChangeOwned),
+)
+_OF_A_TABLE: Final = (
+    ast.AlterTable,
+    ast.CreateIndex,
+    objecttree.CreateStatistics,
+    acltree.Policy,
+)
+
+
+def must_be_allowed(c: DdlContext, node: ast.Statement) -> None:
+    if c.authority.superuser or isinstance(node, _ASK_THEMSELVES):
+        return
+    match node:
+        case _ if isinstance(node, _OF_A_TABLE):
+            must_own(c, "TABLE", node.table)
+        case ast.Reindex() | ast.Refresh() | ast.AlterSequence() | routinetree.AlterView():
+            must_own(c, "TABLE", node.name)
+        case ast.AlterEnum() | routinetree.AlterDomain():
+            must_own(c, "TYPE", node.name)
+        case ast.Comment(kind="COLUMN"):
+            pass  # of a relation or of a type: asked where it is found
+        case ast.Comment():
+            must_own(c, node.kind, node.on or node.name)
+        case ast.Rename():
+            must_own(c, node.kind, node.name)
+        case ast.CreateSchema() | ast.CreateExtension():
+            c.authority.must_have(c.database, CREATE)
+        case ast.CreateDatabase():
+            if not c.authority.has_attribute("createdb"):
+                raise sql_error("42501", "permission denied to create database")
+        case _:
+            c.authority.must_be_superuser("run this statement")
+
+
+def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:
+    here = c.info.database_id
+    match kind:
+        case "SCHEMA":
+            return c.catalog.schema(name.name, here)
+        case "DATABASE":
+            return c.catalog.database(name.name)
+        case "EXTENSION":
+            return c.database
+    schemas = (c.catalog.schema(one, here) for one in c.info.schemas_to_search(c.catalog, name.schema))
+    return next(filter(None, (c.catalog.type(here, name.name, one.id) for one in schemas if one)), None)
+
+
+def must_own(c: DdlContext, kind: str, name: ast.Name, *, or_its_schema: bool = False) -> None:
+    """What a statement calls so."""
+    if c.authority.superuser:
+        return
+    if kind in ("SCHEMA", "DATABASE", "EXTENSION", "TYPE", "DOMAIN"):
+        found = _no_relation(c, kind, name)
+        if found is not None and not (or_its_schema and owns_schema(c, getattr(found, "schema_id", 0))):
+            c.authority.must_own(found)
+    elif not (or_its_schema and owns_schema(c, schema_id_of(c.catalog, c.info, name))):
+        must_own_named(c.catalog, c.info, name)
+
+
+def owns_schema(c: DdlContext, schema_id: int) -> bool:
+    """Who does may drop whatever is in it."""
+    schema = c.catalog.by_id(schema_id)
+    return isinstance(schema, SchemaDesc) and c.authority.owns(schema)
+
+
+def must_create_in(c: DdlContext, schema_id: int, role_id: int = 0) -> None:
+    """For an object that gets another name, schema or owner there."""
+    schema = c.catalog.by_id(schema_id)
+    if isinstance(schema, SchemaDesc) and schema.name != c.info.temporary and not c.authority.superuser:
+        c.authority.of(role_id or c.info.role_id).must_have(schema, CREATE)
+
+
+def must_allow_results(c: DdlContext, before: Catalog) -> None:
+    """USAGE on the types that objects have begun to have, and CREATE where objects were renamed or moved to."""
+    if c.info.authority(before).superuser:
+        return
+    for now in c.catalog.descriptors.values():
+        was = before.descriptors.get(now.id)
+        if now is was:
+            continue
+        for used in map(c.catalog.by_id, sorted(_types_of(now) - _types_of(was))):
+            if isinstance(used, TypeDesc):
+                c.authority.must_have(used, USAGE)
+        schema_id = getattr(now, "schema_id", 0)
+        if was is not None and (was.name, getattr(was, "schema_id", 0)) != (now.name, schema_id):
+            must_create_in(c, schema_id)
+
+
+def _types_of(found: Descriptor | None) -> set[int]:
+    parts = (
+        (*found.arguments, found.result) if isinstance(found, FunctionDesc) else getattr(found, "columns", ())
+    )
+    typed = [(part.domain_id, part.type_oid) for part in parts]
+    if isinstance(found, TypeDesc):
+        typed.append((found.domain_id, found.base_oid))
+    return {domain_id or type_owner(oid) for domain_id, oid in typed if domain_id or oid >= USER_TYPES}

@@ -1,0 +1,236 @@
+"""How an action of ALTER TABLE on columns and CHECKs reaches a table's children, and what a child may not do alone."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
+from txndb.sql.catalog.inheritance import (
+    ancestors_of,
+    check_givers,
+    column_givers,
+    family_of,
+    handed_checks,
+    shown_columns,
+    table_of,
+)
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.ddl.columns import column_of, with_column
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.create import SERIAL
+from txndb.sql.ddl.partitioning.keys import key_columns
+from txndb.sql.ddl.partitioning.merge_attributes import (
+    handed_column,
+    must_be_alike,
+    must_merge,
+    note_merged,
+    with_check,
+)
+from txndb.sql.ddl.stored import kept_check
+from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import EnableTrigger
+from txndb.sql.types.core import type_by_oid
+
+Perform = Callable[[DdlContext, TableDesc, ast.AlterAction], Awaitable[None]]
+"""Does an action to one table."""
+
+
+class Descent:
+    """Of one statement."""
+
+    def __init__(self, c: DdlContext, perform: Perform, *, only: bool) -> None:
+        self._c, self._perform, self._only = c, perform, only
+
+    def _now(self, table: TableDesc) -> TableDesc:
+        return table_of(self._c.catalog, table.id)
+
+    def _children(self, table: TableDesc) -> Iterator[TableDesc]:
+        """Each as it is when its turn comes."""
+        return (table_of(self._c.catalog, one) for one in table.child_ids)
+
+    async def _do(self, table: TableDesc, action: ast.AlterAction) -> None:
+        self._c.must_have_settled(table, "ALTER TABLE")
+        await self._perform(self._c, self._now(table), action)
+
+    async def _everywhere(self, table: TableDesc, action: ast.AlterAction) -> None:
+        for one in [table] if self._only else reversed(family_of(self._c.catalog, table)):
+            await self._do(one, action)
+
+    def _refuse_only(self, table: TableDesc) -> None:
+        if self._only and table.child_ids:
+            raise sql_error(
+                "42P16",
+                f'this change of "{table.name}" must be made to its children too',
+                hint="Leave out ONLY.",
+            )
+
+    def _must_own(
+        self, table: TableDesc, name: str, givers: Callable[[Catalog, TableDesc, str], list[TableDesc]]
+    ) -> None:
+        """42P16 unless all of the family have a column or CHECK from this table alone."""
+        family = {one.id: one for one in family_of(self._c.catalog, table)}
+        for one in family.values():
+            if any(giver.id not in family for giver in givers(self._c.catalog, one, name)):
+                raise _inherited(one, name)
+        self._refuse_only(table)
+
+    async def alter(self, table: TableDesc, action: ast.AlterAction) -> None:
+        """An action on the table that is named."""
+        match action:
+            case ast.AddColumn():
+                await self._add_column(table, action)
+            case ast.DropColumn(name=name) | ast.DropConstraint(name=name):
+                givers = column_givers if isinstance(action, ast.DropColumn) else check_givers
+                if givers(self._c.catalog, table, name):
+                    raise _inherited(table, name)
+                await self._drop(table, action)
+            case ast.SetType(column=name) | ast.RenameColumn(old=name) | ast.DropExpression(column=name):
+                column_of(table, name)
+                self._must_own(table, name, column_givers)
+                for one in family_of(self._c.catalog, table) if isinstance(action, ast.SetType) else ():
+                    _refuse_key_column(one, name)
+                await self._everywhere(table, action)
+            case ast.SetNotNull():
+                await self._set_not_null(table, action)
+            case ast.SetDefault():
+                await self._everywhere(table, action)
+            case ast.RenameConstraint(old=name) if name in handed_checks(table):
+                self._must_own(table, name, check_givers)
+                await self._everywhere(table, action)
+            case ast.ValidateConstraint(name=name) if name in handed_checks(table):
+                self._refuse_only(table)
+                await self._everywhere(table, action)
+            case ast.AddConstraint():
+                await self._add_constraint(table, action)
+            case EnableTrigger() if table.strategy and not self._only:
+                await self._do(table, action)
+                for trigger in table.triggers:
+                    if trigger.for_each_row and action.name in (None, trigger.name):
+                        await self._everywhere(table, replace(action, name=trigger.name))
+            case _:
+                await self._do(table, action)
+
+    async def _set_not_null(self, table: TableDesc, action: ast.SetNotNull) -> None:
+        name, catalog = column_of(table, action.column).name, self._c.catalog
+        if not action.not_null and any(column_of(one, name).not_null for one in ancestors_of(catalog, table)):
+            raise sql_error("42P16", f'column "{name}" is marked NOT NULL in parent table')
+        if table.strategy and not (
+            action.not_null and all(column_of(one, name).not_null for one in self._children(table))
+        ):
+            self._refuse_only(table)
+        await self._everywhere(table, action)
+
+    async def _add_column(self, table: TableDesc, action: ast.AddColumn) -> None:
+        if table.bound is not None:
+            raise sql_error("42809", "cannot add column to a partition")
+        await self._do(table, action)
+        if action.column.name in shown_columns(table) or not table.child_ids:
+            return
+        self._refuse_only(table)
+        column = column_of(self._now(table), action.column.name)
+        if column.identity:
+            raise sql_error("42P16", "cannot add an identity column to a table that has children")
+        await self._hand_column(table, column, _definition(handed_column(self._c, column), action.column))
+        await self._hand_new_checks(table)
+
+    async def _hand_column(self, table: TableDesc, column: ColumnDesc, definition: ast.ColumnDef) -> None:
+        for child in self._children(table):
+            if own := shown_columns(child).get(column.name):
+                must_be_alike(own, column)
+                self._c.note(f'merging definition of column "{own.name}" for child "{child.name}"')
+                continue
+            await self._do(child, ast.AddColumn(definition))
+            child = self._now(child)
+            self._c.apply([with_column(child, replace(column_of(child, column.name), local=False))])
+            await self._hand_column(child, column, definition)
+
+    async def _add_constraint(self, table: TableDesc, action: ast.AddConstraint) -> None:
+        node = action.constraint
+        known = handed_checks(table).get(node.name or "")
+        if isinstance(node, ast.Check) and known is not None and not known.local and table.bound is None:
+            given = CheckDesc(known.name, node.text, no_inherit=node.no_inherit)
+            must_merge(table, kept_check(self._c, table, given), known)
+            must_merge(table, known, replace(known, valid=node.valid))
+            note_merged(self._c, known)
+            self._c.apply([with_check(table, replace(known, local=True))])
+            return
+        if table.strategy and isinstance(node, ast.ForeignKey) and self._only:
+            raise sql_error("42809", f'cannot use ONLY for foreign key on partitioned table "{table.name}"')
+        if table.strategy and isinstance(node, ast.PrimaryKey | ast.Unique) and node.using_index:
+            raise FeatureNotSupportedError("USING INDEX is not supported on partitioned tables")
+        for name in node.columns if isinstance(node, ast.PrimaryKey) else ():
+            await self._set_not_null(table, ast.SetNotNull(name, True))
+        await self._do(table, action)
+        await self._hand_new_checks(table)
+
+    async def _hand_new_checks(self, before: TableDesc) -> None:
+        for name, check in handed_checks(self._now(before)).items():
+            if name in handed_checks(before):
+                continue
+            self._refuse_only(before)
+            for child in self._children(before):
+                own = next((one for one in child.checks if one.name == name), None)
+                if own is None:
+                    node = ast.Check(name, parse_expression(check.expression), check.expression, check.valid)
+                    await self._do(child, ast.AddConstraint(node))
+                else:
+                    must_merge(child, own, check)
+                    note_merged(self._c, own)
+                if own is None or child.bound is not None:
+                    self._c.apply([with_check(self._now(child), replace(own or check, local=False))])
+                await self._hand_new_checks(child)
+
+    async def _drop(self, table: TableDesc, action: ast.DropColumn | ast.DropConstraint) -> None:
+        """A child keeps what is its own as well, or another parent's."""
+        if isinstance(action, ast.DropColumn):
+            _refuse_key_column(table, action.name)
+        await self._do(table, action)
+        now = self._now(table)
+        checks = [name for name in handed_checks(table) if name not in handed_checks(now)]
+        columns = [name for name in shown_columns(table) if name not in shown_columns(now)]
+        if table.strategy and (checks or columns):
+            self._refuse_only(table)
+        for name in checks:
+            for child in self._children(table):
+                check = handed_checks(child).get(name)
+                if check and self._only:
+                    self._c.apply([with_check(child, replace(check, local=True))])
+                elif check and not check.local and not check_givers(self._c.catalog, child, name):
+                    await self._drop(child, ast.DropConstraint(name))
+        for name in columns:
+            for child in self._children(table):
+                column = shown_columns(child).get(name)
+                if column and self._only:
+                    self._c.apply([with_column(child, replace(column, local=True))])
+                elif column and not column.local and not column_givers(self._c.catalog, child, name):
+                    await self._drop(child, ast.DropColumn(name, cascade=action.cascade))
+
+
+def _inherited(table: TableDesc, name: str) -> SqlError:
+    return sql_error(
+        "42P16", f'"{name}" of relation "{table.name}" is inherited, and changes with the parent only'
+    )
+
+
+def _refuse_key_column(table: TableDesc, name: str) -> None:
+    if name in key_columns(table):
+        raise sql_error("42P16", f'column "{name}" is part of the partition key of relation "{table.name}"')
+
+
+def _definition(column: ColumnDesc, written: ast.ColumnDef) -> ast.ColumnDef:
+    """Of a parent's new column, for its children."""
+    said: list[ast.Constraint] = [ast.NotNull(None, not column.not_null)]
+    if column.default is not None:
+        said.append(ast.DefaultValue(None, parse_expression(column.default)))
+    if column.generated is not None:
+        said.append(ast.Generated(None, True, parse_expression(column.generated)))
+    serial = written.type.name in SERIAL
+    return ast.ColumnDef(
+        column.name,
+        ast.TypeName((type_by_oid(column.type_oid).name,)) if serial else written.type,
+        tuple(said),
+    )

@@ -1,0 +1,161 @@
+"""After each DDL statement, partitions follow their parent's indexes, foreign keys and row triggers.
+
+So the statements that make, change and drop these know nothing of partitions. A copy names its original by
+`parent_id`, and cannot be changed without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import cast
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
+from txndb.sql.catalog.inheritance import children_of, family_of, positions_in, shown_columns, table_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.constraints import again
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.create import constraint_name, constraint_names
+from txndb.sql.ddl.foreign_keys import test_rows, without
+from txndb.sql.ddl.partitioning.keys import key_columns
+from txndb.sql.ddl.recursion.indexes import hand_indexes, take_in_indexes
+from txndb.sql.ddl.triggers import with_trigger
+from txndb.sql.parse import ast
+
+
+async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *, cascade: bool) -> None:
+    """For the tables that have changed since `before`. Indexes come first: foreign keys need them."""
+    only = isinstance(node, ast.AlterTable | ast.CreateIndex) and node.table.only
+    old = before.descriptors
+    for table in _changed(c, before):
+        was = old.get(table.id)
+        if isinstance(was, TableDesc) and was.bound and table.bound:
+            _must_keep_copies(table_of(c.catalog, table.parent_ids[0]), was, table)
+    for parent in _partitioned(c, before):
+        take_in_indexes(c, parent, only=only and parent.name == cast(ast.AlterTable, node).table.name)
+        for child in children_of(c.catalog, parent):
+            new = child.id not in getattr(old.get(parent.id, parent), "child_ids", ())
+            await hand_indexes(c, again(c, parent), again(c, child), new=new, cascade=cascade)
+    for parent in _partitioned(c, before):
+        for child in children_of(c.catalog, parent):
+            await _hand_foreign_keys(c, parent, again(c, child))
+            await _hand_triggers(c, parent, again(c, child))
+    for parent in _partitioned(c, before):
+        referenced = bool(parent.referenced_by) or parent.referenced_above
+        for child in children_of(c.catalog, parent):
+            _put(c, replace(child, referenced_above=referenced))
+    for table in _changed(c, before):
+        _must_suit_family(table)
+
+
+def _put(c: DdlContext, table: TableDesc) -> None:
+    if table != again(c, table):
+        c.apply([table])
+
+
+def _changed(c: DdlContext, before: Catalog) -> list[TableDesc]:
+    old = before.descriptors
+    return [d for d in c.catalog.descriptors.values() if d is not old.get(d.id) and isinstance(d, TableDesc)]
+
+
+def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
+    """The changed ones and those below them, each after its parent and as it is then."""
+    for top in _changed(c, before):
+        if top.strategy:
+            yield from (again(c, one) for one in family_of(c.catalog, top) if one.strategy)
+
+
+def _must_suit_family(table: TableDesc) -> None:
+    if table.strategy and any(check.no_inherit for check in table.checks):
+        raise sql_error("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
+    if table.strategy and not key_columns(table) <= shown_columns(table).keys():
+        raise FeatureNotSupportedError(
+            f'the partition key of "{table.name}" would lose a column', hint="Drop the table first."
+        )
+    if (table.strategy or table.parent_ids) and any(
+        t.for_each_row and (t.old_table or t.new_table) for t in table.triggers
+    ):
+        raise FeatureNotSupportedError(
+            "row triggers of partitioned tables and of children cannot have transition tables"
+        )
+
+
+def _must_keep_copies(parent: TableDesc, was: TableDesc, now: TableDesc) -> None:
+    originals = {one.lasting_id if isinstance(one, IndexDesc) else one.id for one in _parts(parent)}
+    copies = {one.parent_id: one for one in _parts(now)}
+    for one in _parts(was):
+        if not one.parent_id or one.parent_id not in originals:
+            continue
+        copy = copies.get(one.parent_id)
+        message = f'"{one.name}" of partition "{now.name}" changes only with that of "{parent.name}"'
+        if copy is None:
+            constraint = isinstance(one, ForeignKeyDesc) or (isinstance(one, IndexDesc) and one.constraint)
+            raise sql_error("42P16" if constraint else "2BP01", message)
+        if copy.deferral != one.deferral or (isinstance(one, TriggerDesc) and copy.name != one.name):
+            raise FeatureNotSupportedError(message)
+
+
+def _parts(table: TableDesc) -> list[IndexDesc | ForeignKeyDesc | TriggerDesc]:
+    return [*table.named_indexes, *table.foreign_keys, *table.triggers]
+
+
+async def _hand_foreign_keys(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+    known = {0, *(key.id for key in parent.foreign_keys)}
+    _put(c, without(c, child, [key for key in child.foreign_keys if key.parent_id not in known]))
+    for key in parent.foreign_keys:
+        child = again(c, child)
+        wanted = replace(
+            key,
+            columns=positions_in(child, parent, key.columns),
+            delete_columns=positions_in(child, parent, key.delete_columns),
+            comment="",
+            parent_id=0,
+        )
+        found = [one for one in child.foreign_keys if one.parent_id == key.id]
+        found += [
+            one for one in child.foreign_keys if replace(one, id=key.id, name=key.name, comment="") == wanted
+        ]
+        if found:
+            made = replace(found[0], parent_id=key.id, deferral=key.deferral)
+            _put(
+                c,
+                replace(
+                    child, foreign_keys=tuple(made if one is found[0] else one for one in child.foreign_keys)
+                ),
+            )
+        else:
+            await _add_foreign_key(
+                c, child, replace(wanted, id=await allocate_ids(c.kv, 1), parent_id=key.id)
+            )
+
+
+async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
+    if key.name in constraint_names(table):
+        parts = [table.name, *(table.column_at(position).name for position in key.columns)]
+        key = replace(key, name=constraint_name(table, None, parts, "fkey"))
+    c.apply([replace(table, foreign_keys=(*table.foreign_keys, key))])
+    other = table_of(c.catalog, key.table_id)
+    _put(c, replace(other, referenced_by=tuple(dict.fromkeys((*other.referenced_by, table.id)))))
+    await test_rows(c, again(c, table), key)
+
+
+async def _hand_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
+    """A copy is enabled or disabled by itself."""
+    copies = {trigger.parent_id: trigger for trigger in child.triggers}
+    child = replace(child, triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id))
+    for trigger in parent.triggers:
+        if trigger.for_each_row:
+            old = copies.get(trigger.id) or replace(trigger, id=await allocate_ids(c.kv, 1), comment="")
+            made = replace(
+                trigger,
+                id=old.id,
+                parent_id=trigger.id,
+                columns=positions_in(child, parent, trigger.columns),
+                state=old.state,
+                comment=old.comment,
+            )
+            child = with_trigger(child, made)
+    _put(c, child)

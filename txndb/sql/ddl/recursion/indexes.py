@@ -1,0 +1,154 @@
+"""An index of a partitioned table has no entries: it is one index in each partition, its *parts*.
+
+A unique one has all columns of the partition key, so that what is unique in each part is unique in the whole.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.catalog.inheritance import children_of, index_above, parents_of
+from txndb.sql.ddl.constraints import add_constraint, again, drop_constraint
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.drop import drop
+from txndb.sql.ddl.foreign_keys import DEFERRALS
+from txndb.sql.ddl.indexes import create_index
+from txndb.sql.ddl.lookup import schema_id_of
+from txndb.sql.parse import ast
+
+
+def _with_index(table: TableDesc, index: IndexDesc) -> TableDesc:
+    if index.id == table.primary.id:
+        return replace(table, primary=index)
+    return replace(table, indexes=tuple(index if one.id == index.id else one for one in table.indexes))
+
+
+def take_in_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
+    """The new ones of a partitioned table. With ONLY they wait for their parts."""
+    for index in table.named_indexes:
+        if index.lasting_id:
+            continue
+        if index.operators:
+            raise FeatureNotSupportedError("exclusion constraints on partitioned tables are not supported")
+        names = {table.column_at(position).name for position in index.columns}
+        if (index.unique or index.deferral) and any(part.column not in names for part in table.partition_key):
+            raise FeatureNotSupportedError(
+                "unique constraint on partitioned table must include all partitioning columns"
+            )
+        table = _with_index(table, replace(index, lasting_id=index.id, valid=not (only and table.child_ids)))
+        c.apply([table])
+
+
+def _held(table: TableDesc, position: int) -> ast.Expr:
+    column = table.column_at(position)
+    return parse_expression(column.generated or "") if column.hidden else ast.ColumnRef((column.name,))
+
+
+def _definition(table: TableDesc, index: IndexDesc) -> ast.CreateIndex:
+    """Without any name."""
+    elements = tuple(
+        ast.IndexElement(
+            _held(table, position),
+            down,
+            None if at not in index.nulls_asked else "LAST" if down else "FIRST",
+            index.classes[at] if index.classes else "",
+        )
+        for at, (position, down) in enumerate(zip(index.columns, index.descending, strict=True))
+    )
+    return ast.CreateIndex(
+        ast.Name(()),
+        elements,
+        unique=index.unique,
+        method=index.method,
+        include=tuple(table.column_at(position).name for position in index.include),
+        where=_held(table, index.where) if index.where >= 0 else None,
+        nulls_distinct=index.nulls_distinct,
+    )
+
+
+def _may_be_part(child: TableDesc, part: IndexDesc, parent: TableDesc, whole: IndexDesc) -> bool:
+    kind = part.constraint >= whole.constraint and part.deferral == whole.deferral and not part.operators
+    return kind and _definition(child, part) == _definition(parent, whole)
+
+
+def _name(c: DdlContext, table: TableDesc, name: str) -> ast.Name:
+    return ast.Name((c.catalog.descriptors[table.schema_id].name, name))
+
+
+async def _make_part(c: DdlContext, child: TableDesc, parent: TableDesc, whole: IndexDesc) -> IndexDesc:
+    names, primary = tuple(parent.column_at(p).name for p in whole.columns), whole.id == parent.primary.id
+    if whole.constraint:
+        deferral: Any = next(word for word, letter in DEFERRALS.items() if letter == whole.deferral)
+        node = (
+            ast.PrimaryKey(None, names)
+            if primary
+            else ast.Unique(None, names, whole.nulls_distinct, None, deferral)
+        )
+        c.apply([await add_constraint(c, child, ast.AddConstraint(node))])
+    else:
+        await create_index(c, replace(_definition(parent, whole), table=_name(c, child, child.name)))
+    return again(c, child).primary if primary else again(c, child).indexes[-1]
+
+
+async def hand_indexes(
+    c: DdlContext, parent: TableDesc, child: TableDesc, *, new: bool, cascade: bool
+) -> None:
+    """A partition's parts follow its parent's indexes. A `new` one gets those that wait for their parts too."""
+    for part in child.named_indexes:
+        if part.parent_id and index_above(c.catalog, child, part) is None:
+            if part.constraint:
+                c.apply(
+                    [
+                        await drop_constraint(
+                            c, again(c, child), ast.DropConstraint(part.name, cascade=cascade)
+                        )
+                    ]
+                )
+            else:
+                await drop(c, ast.Drop("INDEX", (_name(c, child, part.name),), cascade=cascade))
+    for whole in parent.named_indexes:
+        child = again(c, child)
+        if (whole.valid or new) and _part_of(child, whole) is None:
+            free = (one for one in child.named_indexes if one.valid and not one.parent_id)
+            found = next((one for one in free if _may_be_part(child, one, parent, whole)), None)
+            part = found or await _make_part(c, child, parent, whole)
+            c.apply([_with_index(again(c, child), replace(part, parent_id=whole.lasting_id))])
+
+
+def _part_of(child: TableDesc, whole: IndexDesc) -> IndexDesc | None:
+    return next((one for one in child.named_indexes if one.parent_id == whole.lasting_id), None)
+
+
+def _index(c: DdlContext, name: ast.Name) -> tuple[TableDesc, IndexDesc]:
+    schema_id = schema_id_of(c.catalog, c.info, name)
+    found = c.catalog.index(c.info.database_id, name.name, schema_id)
+    if found is None:
+        code = "42P17" if c.catalog.name_taken(c.info.database_id, schema_id, name.name) else "42P01"
+        raise sql_error(code, f'index "{name}" does not exist')
+    return found
+
+
+def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
+    """ALTER INDEX … ATTACH PARTITION."""
+    (parent, whole), (child, part) = _index(c, name), _index(c, action.name)
+    message = f'cannot attach index "{part.name}" as a partition of index "{whole.name}"'
+    if not parent.strategy:
+        raise sql_error("42809", message)
+    if child.id not in parent.child_ids or _part_of(child, whole) != (part if part.parent_id else None):
+        raise sql_error("55000", message, detail="Each partition has one part, and each part one parent.")
+    if not _may_be_part(child, part, parent, whole):
+        raise sql_error("42P17", message, detail="Their definitions differ.")
+    c.apply([_with_index(child, replace(part, parent_id=whole.lasting_id))])
+    _validate(c, parent, whole)
+
+
+def _validate(c: DdlContext, table: TableDesc, whole: IndexDesc) -> None:
+    if all((part := _part_of(child, whole)) and part.valid for child in children_of(c.catalog, table)):
+        c.apply([_with_index(table, replace(whole, valid=True))])
+        if above := index_above(c.catalog, table, whole):
+            _validate(c, parents_of(c.catalog, table)[0], above)

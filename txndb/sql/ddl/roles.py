@@ -1,0 +1,248 @@
+"""CREATE, ALTER and DROP ROLE, and membership, by the rules of PostgreSQL 15.
+
+`root` stays a superuser of that name: the node's own work is done as it, and nobody can lock everybody out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.acl.lists import Owned, noun
+from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
+from txndb.sql.catalog.descriptors import (
+    BUILT_IN_ROLES,
+    DATABASE_OWNER_ID,
+    PUBLIC,
+    ROOT_ROLE_ID,
+    DatabaseDesc,
+    Membership,
+    RoleDesc,
+    plain_role,
+)
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.parse.acltree import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
+from txndb.sql.types import lookup_type, parse_text
+
+_BY_SUPERUSERS: Final = ("superuser", "replication", "bypassrls")
+_MD5: Final = re.compile("md5[0-9a-f]{32}")
+ITERATIONS_MAX: Final = 1_000_000
+
+
+def find_role(c: DdlContext, name: str) -> RoleDesc:
+    """42704."""
+    own = {CURRENT_USER: c.info.role_id, SESSION_USER: c.info.session_role_id}.get(name)
+    found = c.catalog.role(name) if own is None else c.catalog.by_id(own)
+    if not isinstance(found, RoleDesc):
+        raise sql_error("42704", f'role "{name if own is None else c.info.user}" does not exist')
+    return found
+
+
+def grantee_id(c: DdlContext, name: str) -> int:
+    return PUBLIC if name == "public" else find_role(c, name).id
+
+
+def must_not_be_reserved(name: str) -> None:
+    if name in (CURRENT_USER, SESSION_USER):
+        raise sql_error("42939", "CURRENT_USER and SESSION_USER cannot be used as a role name here")
+    if name in ("public", "none") or name.startswith("pg_"):
+        raise sql_error("42939", f'role name "{name}" is reserved')
+
+
+def _must_be_free(c: DdlContext, name: str) -> None:
+    must_not_be_reserved(name)
+    if c.catalog.role(name) is not None:
+        raise sql_error("42710", f'role "{name}" already exists')
+
+
+def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
+    """Roles are managed with CREATEROLE, superusers by superusers."""
+    if role.superuser:
+        c.authority.must_be_superuser(f"{verb} superusers")
+    if not c.authority.has_attribute("createrole"):
+        raise sql_error("42501", f"permission denied to {verb} role")
+
+
+def _verifier(c: DdlContext, password: str | None) -> str:
+    if password is None:
+        return ""
+    if _MD5.fullmatch(password):
+        raise sql_error(
+            "0A000", "MD5 passwords are not supported", hint="Give it in clear, or hashed for SCRAM-SHA-256."
+        )
+    given = Verifier.parse(password)
+    if given is not None and given.iterations > ITERATIONS_MAX:
+        raise sql_error("22023", f"a password is hashed with at most {ITERATIONS_MAX} iterations")
+    # Testing a hash of more iterations would hold up the node.
+    if not password or (given is not None and given.iterations <= ITERATIONS and given.matches("")):
+        c.note("empty string is not a valid password, clearing password")
+        return ""
+    return str(given or Verifier.of(password, c.env.random_bytes(SALT_BYTES)))
+
+
+def _with_options(c: DdlContext, role: RoleDesc, options: dict[str, Any]) -> RoleDesc:
+    if options.get("connection_limit", -1) not in range(-1, 2**31):
+        raise sql_error("22023", f"invalid connection limit: {options['connection_limit']}")
+    fields = {name: value for name, value in options.items() if name in role.__struct_fields__}
+    if "password" in options:
+        fields["verifier"] = _verifier(c, options["password"])
+    if "valid_until" in options:
+        fields["valid_until"] = parse_text(lookup_type("timestamptz"), options["valid_until"], c.env)
+    return replace(role, **fields)
+
+
+async def create_role(c: DdlContext, node: CreateRole) -> str:
+    c.needs("roles", node.pos)
+    options = {"login": node.login} | {option.name: option.value for option in node.options}
+    for name in _BY_SUPERUSERS:
+        if options.get(name):
+            c.authority.must_be_superuser(f"create roles with {name.upper()}")
+    must_manage(c, plain_role(0, node.name), "create")
+    _must_be_free(c, node.name)
+    c.apply([_with_options(c, plain_role(await allocate_ids(c.kv, 1), node.name), options)])
+    await _join(c, node.name, options)
+    return "CREATE ROLE"
+
+
+async def _join(c: DdlContext, name: str, options: dict[str, Any]) -> None:
+    await grant_role(c, GrantRole(True, options.get("in", ()), (name,)))
+    for key in ("admins", "members"):
+        if key in options:
+            await grant_role(c, GrantRole(True, (name,), options[key], key == "admins"))
+
+
+async def alter_role(c: DdlContext, node: AlterRole) -> str:
+    c.needs("changes of roles", node.pos)
+    role = find_role(c, node.name)
+    must_not_be_reserved(role.name)
+    options = {option.name: option.value for option in node.options}
+    if "name" in options:
+        if role.id in (c.info.role_id, c.info.session_role_id):
+            raise sql_error("0A000", "the current user and the session user cannot be renamed")
+        _must_be_free(c, options["name"])
+    for name in _BY_SUPERUSERS:
+        if name in options or (name == "replication" and role.replication):
+            c.authority.must_be_superuser(f"alter roles with {name.upper()}, or change that attribute")
+    if role.id != c.info.role_id or set(options) - {"password"}:
+        must_manage(c, role, "alter")
+    made = _with_options(c, role, options)
+    if role.id == ROOT_ROLE_ID and not (made.superuser and made.login and made.name == role.name):
+        raise sql_error("0A000", f'role "{role.name}" keeps its name, SUPERUSER and LOGIN')
+    c.apply([made])
+    await _join(c, made.name, options)
+    return "COMMENT" if "comment" in options else "ALTER ROLE"
+
+
+async def drop_role(c: DdlContext, node: DropRole) -> str:
+    c.needs("changes of roles", node.pos)
+    must_manage(c, plain_role(0, ""), "drop")
+    for name in node.names:
+        if name in (CURRENT_USER, SESSION_USER, "public"):
+            raise sql_error("22023", "cannot use special role specifier in DROP ROLE")
+        if node.if_exists and c.catalog.role(name) is None:
+            c.note(f'role "{name}" does not exist, skipping')
+        else:
+            _drop(c, find_role(c, name))
+    return "DROP ROLE"
+
+
+def _drop(c: DdlContext, role: RoleDesc) -> None:
+    if role.id in (c.info.role_id, c.info.session_role_id):
+        raise sql_error("55006", "current user cannot be dropped")
+    must_manage(c, role, "drop")
+    if role.id == ROOT_ROLE_ID or role.id in BUILT_IN_ROLES:
+        raise sql_error(
+            "2BP01", f"cannot drop role {role.name} because it is required by the database system"
+        )
+    ties = [
+        tie if database.id == c.info.database_id else f"objects in database {database.name}"
+        for database in c.catalog.databases()
+        for found in (database, *c.catalog.contents(database.id))
+        for tie in _ties(found, role.id)
+    ]
+    if ties:
+        message = f'role "{role.name}" cannot be dropped because some objects depend on it'
+        raise sql_error("2BP01", message, detail="\n".join(dict.fromkeys(ties)))
+    for other in c.catalog.roles():
+        kept = tuple(
+            replace(one, grantor_id=ROOT_ROLE_ID) if one.grantor_id == role.id else one
+            for one in other.memberships
+            if one.role_id != role.id
+        )
+        if kept != other.memberships:
+            c.apply([replace(other, memberships=kept)])
+    for database in c.catalog.databases():
+        settings = tuple(one for one in database.settings if one.role_id != role.id)
+        if settings != database.settings:
+            c.apply([replace(database, settings=settings)])
+    c.apply([], [role.id])
+
+
+def _ties(found: Owned, role_id: int) -> Iterator[str]:
+    """How an object names a role."""
+    called = f"{noun(found)} {found.name}"
+    lists = [(called, found.owner_id, found.acl)]
+    lists += [(f"column {one.name} of {called}", PUBLIC, one.acl) for one in getattr(found, "columns", ())]
+    if isinstance(found, DatabaseDesc):
+        lists.append(("schema public", found.public_owner_id, found.public_acl))
+        lists += [
+            (f"default privileges on new {one.kind}s", one.role_id, one.acl) for one in found.default_acls
+        ]
+    for what, owner_id, acl in lists:
+        if owner_id == role_id:
+            yield f"owner of {what}"
+        elif any(role_id in (item.grantee_id, item.grantor_id) for item in acl or ()):
+            yield f"privileges for {what}"
+    for policy in getattr(found, "policies", ()):
+        if role_id in policy.role_ids:
+            yield f"target of policy {policy.name} on {called}"
+
+
+async def grant_role(c: DdlContext, node: GrantRole) -> str:
+    """GRANT and REVOKE of roles."""
+    c.needs("changes of roles", node.pos)
+    grantor = find_role(c, CURRENT_USER if node.grantor is None else node.grantor)
+    for name in node.roles:
+        for member in node.members:
+            role, found = find_role(c, name), find_role(c, member)
+            if role.superuser:
+                c.authority.must_be_superuser("alter superusers")
+            if not (c.authority.has_attribute("createrole") or c.authority.administers(role.id)):
+                raise sql_error("42501", f'must have admin option on role "{role.name}"')
+            if node.gives:
+                _add_member(c, role, found, Membership(role.id, grantor.id, node.admin))
+            else:
+                _remove_member(c, role, found, only_admin=node.admin)
+    return node.tag or ("GRANT ROLE" if node.gives else "REVOKE ROLE")
+
+
+def _add_member(c: DdlContext, role: RoleDesc, member: RoleDesc, made: Membership) -> None:
+    if made.grantor_id != c.info.role_id:
+        c.authority.must_be_superuser("set grantor")
+    if role.id == DATABASE_OWNER_ID:
+        raise sql_error("0A000", f'role "{role.name}" cannot have explicit members')
+    must_not_be_reserved(member.name)
+    if member.id in c.authority.of(role.id).memberships:
+        raise sql_error("0LP01", f'role "{role.name}" is a member of role "{member.name}"')
+    if any(one.role_id == role.id and one.admin >= made.admin for one in member.memberships):
+        c.note(f'role "{member.name}" is already a member of role "{role.name}"')
+        return
+    others = (one for one in member.memberships if one.role_id != role.id)
+    c.apply([replace(member, memberships=(*others, made))])
+
+
+def _remove_member(c: DdlContext, role: RoleDesc, member: RoleDesc, *, only_admin: bool) -> None:
+    must_not_be_reserved(member.name)
+    kept = {one.role_id: one for one in member.memberships}
+    old = kept.pop(role.id, None)
+    if old is None:
+        c.warn(f'role "{member.name}" is not a member of role "{role.name}"')
+        return
+    if only_admin:
+        kept[role.id] = replace(old, admin=False)
+    c.apply([replace(member, memberships=tuple(kept.values()))])

@@ -1,0 +1,345 @@
+"""CREATE, ALTER and DROP of functions and procedures."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, cast
+
+from msgspec.structs import replace
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.binder.calls import gives_whole_result, result_type
+from txndb.sql.binder.coerce import coerce
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.binder.dml import no_rows
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.overloads import is_determined, visible_functions
+from txndb.sql.binder.scope import Scope
+from txndb.sql.binder.views import without_stars
+from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, SchemaDesc
+from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.signatures import argument_type, signature_of
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.owners import hand_over
+from txndb.sql.ddl.privileges import owns_schema
+from txndb.sql.ddl.roles import find_role
+from txndb.sql.ddl.schemas import find_schema
+from txndb.sql.ddl.stored import with_regclass_schemas, written_out
+from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.functions import resolve
+from txndb.sql.optimizer.routine_bodies import (
+    bind_body,
+    declared_call,
+    declared_type,
+    located_in,
+    must_know_language,
+    plan_sql_body,
+)
+from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import (
+    AlterRoutine,
+    Body,
+    CreateRoutine,
+    DropRoutine,
+    Formal,
+    RoutineOption,
+    Signature,
+    TypeOfColumn,
+)
+from txndb.sql.types.core import RECORD, TRIGGER, VOID, SqlType, type_by_oid
+
+ARGUMENTS_MAX: Final = 100
+_WORDS: Final = {"parallel": ("safe", "restricted", "unsafe"), "security": ("definer", "invoker")}
+_OF_FUNCTIONS: Final = ("volatility", "strict", "leakproof", "parallel", "cost", "rows")
+_PSEUDO_ARGUMENTS: Final = frozenset((RECORD.oid, VOID.oid, *resolve.POLYMORPHIC))
+
+
+def _invalid(message: str, position: int = 0) -> SqlError:
+    return sql_error("42P13", message, position=position)
+
+
+async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
+    """CREATE [OR REPLACE] FUNCTION or PROCEDURE."""
+    c.needs("functions", node.pos)
+    must_be_here(c.info, node.name)
+    schema_id = await schema_for(c, replace(node.name, pos=0), "PERMANENT")
+    arguments = tuple(argument_of(c, formal) for formal in node.formals)
+    made = FunctionDesc(
+        0,
+        c.info.database_id,
+        schema_id,
+        node.name.name,
+        arguments,
+        _result(c, node, arguments),
+        node.returns_set,
+        node.kind == "PROCEDURE",
+    )
+    made = _with_options(c, made, node.options)
+    body = next((option.value for option in node.options if option.name == "body"), None)
+    if not made.language and not made.form:
+        raise _invalid("no language specified")
+    made = replace(made, language=made.language or "sql")
+    must_know_language(made.language)
+    if body is None:
+        raise _invalid("no function body specified")
+    _check_arguments(made)
+    _check_types(made)
+    made = await store_routine(c, made, or_replace=node.or_replace)
+    if made.form or c.info.settings.get("check_function_bodies") != "off":
+        with located_in(body), c.env.routines.nesting.settings(made.settings):
+            _check_body(c, made)
+    return f"CREATE {node.kind}"
+
+
+async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) -> FunctionDesc:
+    """Under a new id, or that of the one it replaces."""
+    old = _same_signature(c, made)
+    if old is not None:
+        if not or_replace:
+            raise sql_error("42723", f'function "{made.name}" already exists with same argument types')
+        c.authority.must_own(old)
+        _check_replacement(old, made)
+        made = replace(made, id=old.id, comment=old.comment, owner_id=old.owner_id, acl=old.acl)
+    else:
+        made = c.owned(replace(made, id=await allocate_ids(c.kv, 1)))
+    c.apply([made])
+    return made
+
+
+def _typed(c: DdlContext, node: ast.TypeName | TypeOfColumn) -> ArgumentDesc:
+    type_, domain_id = (
+        declared_type(c.statement(), node) if isinstance(node, TypeOfColumn) else _unlocated(c, node)
+    )
+    if isinstance(node, TypeOfColumn):
+        c.note(f"type reference {'.'.join(node.parts)}%TYPE converted to {type_.base}")
+    return ArgumentDesc("", type_.oid, domain_id)
+
+
+def _unlocated(c: DdlContext, node: ast.TypeName) -> tuple[SqlType, int]:
+    with located_in(Body("")):
+        return declared_type(c.statement(), node)
+
+
+def argument_of(c: DdlContext, formal: Formal) -> ArgumentDesc:
+    made = replace(_typed(c, formal.type), name=formal.name, mode=formal.mode)
+    if formal.default is None:
+        return made
+    if formal.mode in "ot":
+        raise _invalid("only input parameters can have default values")
+    st = c.statement()
+
+    def bind(expr: ast.Expr) -> None:
+        value = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions").bind(expr)
+        if made.type_oid not in resolve.POLYMORPHIC:
+            coerce(st, value, type_by_oid(made.type_oid), "a", position=expr.pos)
+
+    bind(formal.default)
+    return replace(made, default=written_out(st, deparse(formal.default), bind))
+
+
+def _result(c: DdlContext, node: CreateRoutine, arguments: Sequence[ArgumentDesc]) -> ArgumentDesc:
+    outputs = [ArgumentDesc("", a.type_oid, a.domain_id) for a in arguments if a.mode in "obt"]
+    if node.kind == "PROCEDURE":
+        return ArgumentDesc("", RECORD.oid if outputs else VOID.oid)
+    implied = ArgumentDesc("", RECORD.oid) if len(outputs) > 1 else next(iter(outputs), None)
+    said = implied if node.returns is None else _typed(c, node.returns)
+    if said is None:
+        raise _invalid("function result type must be specified")
+    if implied is not None and said != implied:
+        raise _invalid(
+            f"function result type must be {argument_type(c.catalog, implied)} because of OUT parameters"
+        )
+    return said
+
+
+def _with_options(c: DdlContext, function: FunctionDesc, options: Sequence[RoutineOption]) -> FunctionDesc:
+    for at, option in enumerate(options):
+        name, value = option.name, option.value
+        if name != "set" and any(name == other.name for other in options[:at]):
+            raise sql_error("42601", "conflicting or redundant options", position=option.pos)
+        if function.procedure and name in _OF_FUNCTIONS:
+            raise _invalid("invalid attribute in procedure definition", option.pos)
+        if name in _WORDS and value not in _WORDS[name]:
+            raise sql_error("42601", f'parameter "{name}" must be one of {", ".join(_WORDS[name])}')
+        function = replace(function, **_fields(c, function, name, value))
+    return function
+
+
+def _fields(c: DdlContext, function: FunctionDesc, name: str, value: Any) -> dict[str, Any]:
+    """What an option makes of the descriptor."""
+    match name:
+        case "body":
+            return {"body": value.text, "form": value.form}
+        case "set":
+            return {"settings": _settings(c, dict(function.settings), *value)}
+        case "schema":
+            return {"schema_id": cast(SchemaDesc, find_schema(c, value)).id}
+        case "leakproof" if value:
+            c.authority.must_be_superuser("define a leakproof function")
+        case "rows" if not function.returns_set:
+            raise sql_error("22023", "ROWS is not applicable when function does not return a set")
+        case "cost" | "rows":
+            if float(value) <= 0:
+                raise sql_error("22023", f"{name.upper()} must be positive")
+            return {name: float(value)}
+    return {name: value}
+
+
+def _settings(
+    c: DdlContext, settings: dict[str, str], name: str, values: tuple[str, ...] | None
+) -> tuple[tuple[str, str], ...]:
+    if values == ():
+        return tuple(pair for pair in settings.items() if name and pair[0] != name)
+    assert c.info.parameters is not None
+    if values is None:
+        settings[name] = c.info.parameters.show(name)
+    else:
+        settings[name] = ", ".join(map(quote_identifier, values) if name == "search_path" else values)
+    with c.env.routines.nesting.settings([(name, settings[name])]):  # raises for what cannot be set
+        return tuple(settings.items())
+
+
+def _check_arguments(function: FunctionDesc) -> None:
+    if len(function.inputs) > ARGUMENTS_MAX:
+        raise sql_error("54023", f"functions cannot have more than {ARGUMENTS_MAX} arguments")
+    sides = [function.arguments] if function.language == "plpgsql" else [function.inputs, function.outputs]
+    for side in sides:
+        names = [argument.name for argument in side if argument.name]
+        for name in names:
+            if names.count(name) > 1:
+                raise _invalid(f'parameter name "{name}" used more than once')
+    given = function.arguments if function.procedure else function.inputs
+    for at, argument in enumerate(given):
+        if at and argument.default is None and given[at - 1].default is not None:
+            raise _invalid("input parameters after one with a default value must also have defaults")
+        if argument.mode == "v" and at < len(given) - 1:
+            raise _invalid("VARIADIC parameter must be the last input parameter")
+        if argument.mode == "v" and type_by_oid(argument.type_oid).kind != "array":
+            raise _invalid("VARIADIC parameter must be an array")
+
+
+def _check_types(function: FunctionDesc) -> None:
+    inputs, is_sql = [argument.type_oid for argument in function.inputs], function.language == "sql"
+    if not all(is_determined(one.type_oid, inputs) for one in (function.result, *function.outputs)):
+        raise _invalid("cannot determine result data type")
+    if function.form and (not is_sql or not resolve.POLYMORPHIC.isdisjoint(inputs)):
+        raise _invalid("an unquoted function body needs language SQL, and no polymorphic arguments")
+    if function.result.type_oid == TRIGGER.oid and not is_sql:
+        if function.arguments or function.returns_set:
+            raise _invalid("trigger functions cannot have declared arguments")
+        return
+    for one in (*function.arguments, function.result):
+        type_ = type_by_oid(one.type_oid)
+        if (type_.category in "PX" and type_.oid not in _PSEUDO_ARGUMENTS) or (
+            is_sql and RECORD.oid in inputs
+        ):
+            raise sql_error(
+                "42P13" if is_sql else "0A000", f"{function.language} functions cannot use type {type_}"
+            )
+
+
+def _types(arguments: Iterable[ArgumentDesc]) -> list[tuple[int, int]]:
+    return [(argument.type_oid, argument.domain_id) for argument in arguments]
+
+
+def _same_signature(c: DdlContext, function: FunctionDesc) -> FunctionDesc | None:
+    for other in c.catalog.overloads(c.info.database_id, function.name):
+        if other.schema_id == function.schema_id and _types(other.inputs) == _types(function.inputs):
+            return other
+    return None
+
+
+def _check_replacement(old: FunctionDesc, new: FunctionDesc) -> None:
+    """What calls the old one must be able to call the new one."""
+    if old.kind != new.kind:
+        raise sql_error("42809", "cannot change routine kind", detail=f'"{old.name}" is a {old.kind}.')
+    if (old.result, old.returns_set, result_type(old)) != (new.result, new.returns_set, result_type(new)):
+        raise _invalid("cannot change return type of existing function")
+    for before, after in zip(old.inputs, new.inputs, strict=True):
+        if before.name and before.name != after.name:
+            raise _invalid(f'cannot change name of input parameter "{before.name}"')
+        if before.default is not None and after.default is None:
+            raise _invalid("cannot remove parameter defaults from existing function")
+
+
+def _check_body(c: DdlContext, function: FunctionDesc) -> None:
+    """PL/pgSQL is parsed, and its declarations are looked up. SQL is planned too, unless its types are not known."""
+    st = c.statement()
+    if function.language != "sql" or any(a.type_oid in resolve.POLYMORPHIC for a in function.arguments):
+        bind_body(st, function, declared_call(function))
+        return
+    st.stars = {}
+    types = plan_sql_body(st, function)
+    if function.result.type_oid != VOID.oid:
+        gives_whole_result(c.catalog, types, result_type(function))
+    if function.form:
+        body = with_regclass_schemas(st, without_stars(function.body, 0, st.stars))
+        c.apply(
+            [
+                replace(
+                    function, body=body, search_path=c.info.path_to_keep(c.catalog), uses=tuple(st.relations)
+                )
+            ]
+        )
+
+
+def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bool = False) -> FunctionDesc:
+    """The routine that ALTER or DROP names."""
+    kinds: tuple[str, ...] = ("function", "procedure", "aggregate") if kind == "ROUTINE" else (kind.lower(),)
+    if or_aggregate and kind == "FUNCTION":
+        kinds += ("aggregate",)
+    word = "function" if kind == "ROUTINE" else kind.lower()
+    st = c.statement()
+    if which.name.schema is not None and not st.has_schema(which.name.schema):
+        find_schema(c, which.name.schema)
+    found = [function for _, function in visible_functions(st, which.name.parts)]
+    if which.formals is None:
+        found = [function for function in found if function.kind in kinds]
+        if not found:
+            raise sql_error("42883", f'could not find a {word} named "{which.name}"')
+        if any(_types(function.inputs) != _types(found[0].inputs) for function in found):
+            raise sql_error("42725", f'{word} name "{which.name}" is not unique')
+        return found[0]
+    given = [_typed(c, formal.type) for formal in which.formals if formal.mode != "o"]
+    spelled = f"{which.name}({', '.join(argument_type(c.catalog, one) for one in given)})"
+    for function in found:
+        if _types(given) in (_types(function.inputs), function.procedure and _types(function.arguments)):
+            if function.kind not in kinds:
+                raise sql_error("42809", f"{spelled} is not a {word}")
+            return function
+    raise sql_error("42883", f"{word} {spelled} does not exist")
+
+
+async def alter_routine(c: DdlContext, node: AlterRoutine) -> str:
+    """ALTER, COMMENT ON."""
+    found = find_routine(c, node.kind, node.signature)
+    c.authority.must_own(found)
+    if node.options[0].name == "owner":
+        hand_over(c, found, find_role(c, node.options[0].value))
+        return f"ALTER {node.kind}"
+    changed = _with_options(c, found, node.options)
+    other = _same_signature(c, changed)
+    if other is not None and other.id != changed.id:
+        raise sql_error("42723", f"function {signature_of(c.catalog, other)} already exists")
+    c.apply([changed])
+    return "COMMENT" if node.options[0].name == "comment" else f"ALTER {node.kind}"
+
+
+async def drop_routines(c: DdlContext, node: DropRoutine) -> str:
+    """DROP; what depends on them is `dependents`' affair."""
+    found = []
+    for which in node.signatures:
+        try:
+            function = find_routine(c, node.kind, which)
+            if not owns_schema(c, function.schema_id):
+                c.authority.must_own(function)
+            found.append(function.id)
+        except SqlError as error:
+            if not node.if_exists or error.code not in ("42883", "42704", "3F000"):
+                raise
+            c.note(f"{error.message}, skipping")
+    if found:
+        c.apply([], found)
+    return f"DROP {node.kind}"

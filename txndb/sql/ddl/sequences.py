@@ -1,0 +1,216 @@
+"""CREATE and ALTER SEQUENCE."""
+
+from __future__ import annotations
+
+from typing import cast
+
+import msgspec
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.coerce import resolve_type_name
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
+from txndb.sql.catalog.store import allocate_ids, sequence_key
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.schemas import find_object
+from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.executor.sequence_cache import LEASES_VERSION
+from txndb.sql.executor.sequences import SequenceState
+from txndb.sql.parse import ast
+from txndb.sql.types.core import format_type
+
+_LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
+
+
+async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
+    """CREATE SEQUENCE."""
+    must_be_here(c.info, node.name)
+    schema_id = await schema_for(c, node.name, node.persistence)
+    name = node.name.name
+    if c.catalog.name_taken(c.info.database_id, schema_id, name):
+        if not node.if_not_exists:
+            raise sql_error("42P07", f'relation "{name}" already exists')
+        c.note(f'relation "{name}" already exists, skipping', "42P07")
+        return "CREATE SEQUENCE"
+    made = c.owned(SequenceDesc(await allocate_ids(c.kv, 1), c.info.database_id, schema_id, name))
+    made = with_options(c, made, node.options, new=True)
+    if made.min_value is not None or made.cycle:
+        c.needs("sequences with MINVALUE or CYCLE", node.pos)
+    c.apply([made])
+    _tell_owner(c, made, None)
+    return "CREATE SEQUENCE"
+
+
+async def alter_sequence(c: DdlContext, node: ast.AlterSequence) -> str:
+    """ALTER SEQUENCE."""
+    found = find_object(c, "SEQUENCE", node.name, if_exists=node.if_exists)
+    if found is not None:
+        await alter_owned(c, found.id, node.options)
+    return "ALTER SEQUENCE"
+
+
+async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOptions) -> None:
+    """A sequence with other options."""
+    found = c.catalog.by_id(sequence_id)
+    assert isinstance(found, SequenceDesc)
+    changed = with_options(c, found, options, new=False)
+    if options.owner is not None:
+        _tell_owner(c, changed, found)
+    if options.restart is not None:
+        await _restart(c, found, changed, changed.start if options.restart == "START" else options.restart)
+        return
+    if _counting(found) != _counting(changed):
+        # The counter becomes exact, and independent of the old options. That changes nothing if this is rolled back.
+        counter = await sequence_state(c).cache.set(found)
+        if c.kv.version_in_use < LEASES_VERSION and _counting(found)[:2] != _counting(changed)[:2]:
+            if counter.is_called:
+                message = "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART"
+                raise FeatureNotSupportedError(message, position=options.pos)
+            await _restart(c, found, changed, counter.last_value)
+            return
+        _check_position(changed, counter.last_value)
+    c.apply([changed])
+
+
+def _counting(sequence: SequenceDesc) -> tuple[int, ...]:
+    return sequence.start, sequence.increment, sequence.lowest, sequence.max_value, sequence.cycle
+
+
+def sequence_state(c: DdlContext) -> SequenceState:
+    """The sequences of the session that runs the DDL."""
+    return cast(SequenceState, cast(CatalogContext, c.env.session).sequences)
+
+
+def _check_position(sequence: SequenceDesc, value: int) -> None:
+    if value < sequence.lowest:
+        raise sql_error("22023", f"RESTART value ({value}) cannot be less than MINVALUE ({sequence.lowest})")
+    if value > sequence.max_value:
+        raise sql_error(
+            "22023", f"RESTART value ({value}) cannot be greater than MAXVALUE ({sequence.max_value})"
+        )
+
+
+def _tell_owner(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
+    """OWNED BY makes a column what a SERIAL one is, which is how dumps write those."""
+    for owned, old_id, new_id in ((before, sequence.id, 0), (sequence, 0, sequence.id)):
+        table = c.catalog.by_id(owned.owner_table_id) if owned is not None and owned.owner_table_id else None
+        if owned is None or not isinstance(table, TableDesc):
+            continue
+        columns = list(table.columns)
+        for at, column in enumerate(columns):
+            if column.position == owned.owner_position and column.sequence_id == old_id:
+                if column.identity:
+                    raise FeatureNotSupportedError("cannot change ownership of identity sequence")
+                columns[at] = msgspec.structs.replace(column, sequence_id=new_id)
+        c.apply([msgspec.structs.replace(table, columns=tuple(columns))])
+
+
+async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, value: int) -> None:
+    """RESTART is transactional, so the sequence gets a new id with a new counter, and no node has a block of that.
+    The counter is written at once, because nextval() reads it outside of this transaction."""
+    _check_position(changed, value)
+    fresh = await allocate_ids(c.kv, 1)
+    changed = msgspec.structs.replace(changed, id=fresh)
+    await sequence_state(c).cache.set(changed, (value, False))
+    sequence_state(c).follow_restart(found.id, fresh)
+    c.txn.delete(sequence_key(found.id))
+    owners = [
+        msgspec.structs.replace(
+            table,
+            columns=tuple(
+                msgspec.structs.replace(column, sequence_id=fresh)
+                if column.sequence_id == found.id
+                else column
+                for column in table.columns
+            ),
+        )
+        for table in c.catalog.tables(c.info.database_id)
+        if any(column.sequence_id == found.id for column in table.columns)
+    ]
+    c.apply([changed, *owners], [found.id])
+
+
+def with_options(
+    c: DdlContext, sequence: SequenceDesc, options: ast.SequenceOptions, *, new: bool
+) -> SequenceDesc:
+    """A sequence with what was said of it; 22023 for what does not fit together."""
+    type_oid = sequence.type_oid
+    if options.type is not None:
+        type_oid = resolve_type_name(c.statement(), options.type).oid
+        if type_oid not in _LIMITS:
+            raise sql_error("22023", "sequence type must be smallint, integer, or bigint")
+    increment = sequence.increment if options.increment is None else options.increment
+    if increment == 0:
+        raise sql_error("22023", "INCREMENT must not be zero")
+    widest = _LIMITS[type_oid]
+    highest, lowest = sequence.max_value, sequence.min_value
+    if new or options.no_max_value:
+        highest = widest if increment > 0 else -1
+    elif highest == _LIMITS[sequence.type_oid]:  # the limits of a type follow it, others stay
+        highest = widest
+    if options.no_min_value:
+        lowest = None
+    elif not new and increment * sequence.increment < 0:  # the default would depend on the direction
+        lowest = sequence.lowest
+    elif lowest == -_LIMITS[sequence.type_oid] - 1:
+        lowest = -widest - 1
+    highest = highest if options.max_value is None else options.max_value
+    lowest = lowest if options.min_value is None else options.min_value
+    if lowest is None and increment < 0 and widest != _LIMITS[20]:
+        lowest = -widest - 1
+    made = msgspec.structs.replace(
+        sequence,
+        type_oid=type_oid,
+        increment=increment,
+        max_value=highest,
+        min_value=lowest,
+        cache=sequence.cache if options.cache is None else options.cache,
+        cycle=sequence.cycle if options.cycle is None else options.cycle,
+    )
+    start = sequence.start if options.start is None else options.start
+    if new and options.start is None:
+        start = made.lowest if increment > 0 else made.max_value
+    made = msgspec.structs.replace(made, start=start)
+    _check(made, options)
+    return _owned(c, made, options)
+
+
+def _check(made: SequenceDesc, options: ast.SequenceOptions) -> None:
+    for word, limit in (("MAXVALUE", made.max_value), ("MINVALUE", made.lowest)):
+        if not -_LIMITS[made.type_oid] - 1 <= limit <= _LIMITS[made.type_oid]:
+            message = f"{word} ({limit}) is out of range for sequence data type {format_type(made.type_oid)}"
+            raise sql_error("22023", message)
+    if made.lowest >= made.max_value:
+        message = f"MINVALUE ({made.lowest}) must be less than MAXVALUE ({made.max_value})"
+        raise sql_error("22023", message)
+    if made.start < made.lowest:
+        message = f"START value ({made.start}) cannot be less than MINVALUE ({made.lowest})"
+        raise sql_error("22023", message)
+    if made.start > made.max_value:
+        message = f"START value ({made.start}) cannot be greater than MAXVALUE ({made.max_value})"
+        raise sql_error("22023", message)
+    if made.cache < 1:
+        raise sql_error("22023", f"CACHE ({made.cache}) must be greater than zero")
+
+
+def _owned(c: DdlContext, made: SequenceDesc, options: ast.SequenceOptions) -> SequenceDesc:
+    owner = options.owner
+    if owner is None:
+        return made
+    if owner == ("none",):
+        return msgspec.structs.replace(made, owner_table_id=0, owner_position=-1)
+    if len(owner) < 2:
+        raise sql_error(
+            "42601",
+            "invalid OWNED BY option",
+            hint="Specify OWNED BY table.column or OWNED BY NONE.",
+        )
+    table = find_object(c, "TABLE", ast.Name(owner[:-1]))
+    assert isinstance(table, TableDesc)
+    if table.owner_id != made.owner_id:
+        raise sql_error("55000", "sequence must have same owner as table it is linked to")
+    column = table.column(owner[-1])
+    if column is None:
+        raise sql_error("42703", f'column "{owner[-1]}" of relation "{table.name}" does not exist')
+    return msgspec.structs.replace(made, owner_table_id=table.id, owner_position=column.position)

@@ -1,0 +1,94 @@
+"""Tables and indexes as spans of keys: where SPLIT AT splits, and how SHOW RANGES names a boundary."""
+
+from __future__ import annotations
+
+from txndb.encoding.keys import decode_element, decode_table_prefix, encode_int, index_prefix, prefix_end
+from txndb.errors import sql_error
+from txndb.sql import types
+from txndb.sql.binder.dml import assign, no_rows
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
+from txndb.sql.ddl.lookup import find_table, schema_id_of
+from txndb.sql.executor.codegen import Codegen, row_tuple
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.table import table_codec
+from txndb.sql.parse import ast
+from txndb.sql.types.core import type_by_oid
+from txndb.sql.types.ordering import key_form
+
+
+def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> tuple[TableDesc, bytes, bytes]:
+    """A table's or index's table and key span."""
+    if kind == "INDEX":
+        found = catalog.index(info.database_id, name.name, schema_id_of(catalog, info, name))
+        if found is None:
+            raise sql_error("42704", f'index "{name}" does not exist', position=name.pos)
+        table, index = found
+    else:
+        table = find_table(catalog, info, name)
+        index = table.primary
+    start = index_prefix(table.id, index.id)
+    return table, start, prefix_end(start)
+
+
+def split_keys(
+    catalog: Catalog, info: SessionInfo, virtual: VirtualSchemas, node: ast.AlterTable, x: ExecContext
+) -> list[bytes]:
+    """The keys at which ALTER TABLE … SPLIT AT splits: prefixes of the primary key's or index's columns."""
+    table, start, _ = span_of(catalog, info, node.table, node.kind)
+    codec = table_codec(catalog, table)
+    place = decode_table_prefix(start)
+    assert place is not None
+    if any(inverted.id == place[1] for inverted in codec.inverted):
+        raise sql_error("0A000", "an inverted index cannot be split at values", position=node.pos)
+    index = codec.index_codec(place[1])
+    keys: list[bytes] = []
+    for action in node.actions:
+        assert isinstance(action, ast.SplitAt)
+        for row in action.rows:
+            if len(row) > len(index.columns):
+                raise sql_error(
+                    "42601", "SPLIT AT has more values than the index has columns", position=node.pos
+                )
+            st = Statement(catalog, info, virtual, [], x.env)
+            binder = ExprBinder(st, Scope(), no_rows, clause="SPLIT AT")
+            bound = [
+                assign(st, binder.bind(e), table.column_at(p), e.pos)
+                for e, p in zip(row, index.columns, strict=False)
+            ]
+            values = row_tuple(Codegen({}, len(x.params)), bound)((), x.params, x.env)
+            keys.append(index.encoder(len(values))(index.normalize(values)))
+    return keys
+
+
+def key_text(catalog: Catalog, key: bytes) -> str | None:
+    """A range boundary for people: NULL at the ends of the key space, `/table/index/values` inside."""
+    # The border of a zone is the start of a table, and names no index.
+    place = decode_table_prefix(key) or decode_table_prefix(key + encode_int(0))
+    if place is None:
+        return None if key in (b"", b"\xff") else key.hex()
+    table_id, index_id, at = place
+    found = catalog.by_id(table_id)
+    name = found.name if isinstance(found, TableDesc) else str(table_id)
+    if at > len(key):
+        return f"/{name}"
+    parts = [name, str(index_id)]
+    if isinstance(found, TableDesc):
+        index = next((i for i in (found.primary, *found.indexes) if i.id == index_id), None)
+        if index is not None:
+            parts[1] = index.name
+            for position, descending in zip(index.columns, index.descending, strict=True):
+                if at >= len(key):
+                    break
+                value, at = decode_element(key, at, descending)
+                type_ = type_by_oid(found.column_at(position).type_oid)
+                if value is not None and type_.oid != 1042 and (index.classes or key_form(type_)):
+                    parts.append(
+                        value.hex() if isinstance(value, bytes) else str(value)
+                    )  # not the value itself
+                    break
+                parts.append("NULL" if value is None else types.format_text(type_, value))
+    return "/" + "/".join(parts)

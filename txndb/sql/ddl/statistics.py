@@ -1,0 +1,117 @@
+"""CREATE, ALTER and DROP STATISTICS. Such an object belongs to its table, and is in that one's schema."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.deparse import deparse
+from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import find_table
+from txndb.sql.ddl.roles import find_role
+from txndb.sql.ddl.stored import check_binder, written_out
+from txndb.sql.parse import ast
+from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
+from txndb.sql.plan.expr import Col
+from txndb.sql.system.objects import as_element, without_parentheses
+
+COLUMNS_MAX: Final = 8
+TARGET_MAX: Final = 10_000
+_KINDS: Final = ("ndistinct", "dependencies", "mcv")
+
+
+def _find(c: DdlContext, schemas: Iterable[str], name: str) -> tuple[TableDesc, StatisticsDesc] | None:
+    found = {
+        _schema(c, table): (table, one)
+        for table in c.catalog.tables(c.info.database_id)
+        for one in table.statistics
+        if one.name == name
+    }
+    return next((found[schema] for schema in schemas if schema in found), None)
+
+
+def _schema(c: DdlContext, table: TableDesc) -> str:
+    return c.catalog.descriptors[table.schema_id].name
+
+
+async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
+    """CREATE STATISTICS."""
+    c.needs("statistics objects", node.pos)
+    table, name = find_table(c.catalog, c.info, replace(node.table, pos=0)), node.name.name
+    if node.name.schema not in (None, _schema(c, table)):
+        raise FeatureNotSupportedError(
+            "statistics in another schema than their table's are not supported", position=node.pos
+        )
+    if not _find(c, [_schema(c, table)], name):
+        kinds = tuple(kind for kind in _KINDS if kind in node.kinds)
+        made = StatisticsDesc(
+            await allocate_ids(c.kv, 1), name, _listed(c, table, node), () if kinds == _KINDS else kinds
+        )
+        c.apply([replace(table, statistics=(*table.statistics, made))])
+    elif node.if_not_exists:
+        c.note(f'statistics object "{name}" already exists, skipping', "42710")
+    else:
+        raise sql_error("42710", f'statistics object "{name}" already exists')
+    return "CREATE STATISTICS"
+
+
+def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> str:
+    """Columns in the table's order, then expressions."""
+    if len(node.exprs) > COLUMNS_MAX:
+        raise sql_error("54011", f"cannot have more than {COLUMNS_MAX} columns in statistics")
+    binder = check_binder(c, table, "statistics expressions")
+    bound = {expr: binder.bind(expr) for expr in node.exprs}
+    if unknown := set(node.kinds) - set(_KINDS):
+        raise sql_error("42601", f'unrecognized statistics kind "{min(unknown)}"')
+    if len(bound) < len(node.exprs):
+        raise sql_error("42701", "a column or expression is there twice in the statistics")
+    if len(bound) == 1 and isinstance(node.exprs[0], ast.ColumnRef):
+        raise sql_error("42P17", "extended statistics require at least 2 columns")
+    exprs = sorted(
+        bound, key=lambda expr: one.id if isinstance(one := bound[expr], Col) else table.next_position
+    )
+    texts = [
+        deparse(e) if isinstance(e, ast.ColumnRef) else as_element(without_parentheses(deparse(e)))
+        for e in exprs
+    ]
+    return written_out(binder.st, f"ROW({', '.join(texts)})", binder.bind)
+
+
+async def change_statistics(c: DdlContext, node: ChangeStatistics) -> str:
+    """ALTER, COMMENT ON, DROP."""
+    for name in node.names:
+        if found := _find(c, [name.schema] if name.schema else c.info.search_path, name.name):
+            table, old = found
+            c.authority.must_own(table, f"statistics object {old.name}")
+            left = [_changed(c, table, one, node) if one is old else one for one in table.statistics]
+            c.apply([replace(table, statistics=tuple(filter(None, left)))])
+        elif node.if_exists:
+            c.note(f'statistics object "{name}" does not exist, skipping')
+        else:
+            raise sql_error("42704", f'statistics object "{name}" does not exist')
+    return {"COMMENT": "COMMENT", "DROP": "DROP STATISTICS"}.get(node.verb, "ALTER STATISTICS")
+
+
+def _changed(
+    c: DdlContext, table: TableDesc, old: StatisticsDesc, node: ChangeStatistics
+) -> StatisticsDesc | None:
+    match node.verb, node.value:
+        case "RENAME", str(name):
+            if _find(c, [_schema(c, table)], name):
+                raise sql_error("42710", f'statistics object "{name}" already exists')
+            return replace(old, name=name)
+        case "SET", int(target):
+            if target < -1:
+                raise sql_error("22023", f"statistics target {target} is too low")
+            return replace(old, target=min(target, TARGET_MAX))
+        case "COMMENT", str(text):
+            return replace(old, comment=text)
+        case "OWNER", str(role):
+            find_role(c, role)
+            return old
+    return None

@@ -1,0 +1,48 @@
+"""Where temporary tables are: each session that makes some has a schema for them, which it looks into first.
+
+They are tables like others, of one session; `txndb.sql.session.temporary` drops the schema when that ends.
+"""
+
+from __future__ import annotations
+
+from txndb.errors import sql_error
+from txndb.sql.binder.scope import target_schema_id
+from txndb.sql.catalog.acl.lists import TEMPORARY
+from txndb.sql.catalog.descriptors import SchemaDesc
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.parse import ast
+
+PREFIX = "pg_temp_"
+
+
+def own_schema(info: SessionInfo) -> str:
+    """The name of a session's."""
+    return f"{PREFIX}{info.backend_pid}_{info.incarnation}"
+
+
+async def schema_for(c: DdlContext, name: ast.Name, persistence: str) -> int:
+    """The schema that a new table goes to; the session's own is made when it is needed first."""
+    if persistence != "TEMPORARY" and name.schema != "pg_temp":
+        return target_schema_id(c.catalog, c.info, name)
+    if name.schema not in (None, "pg_temp"):
+        raise sql_error(
+            "42P16", "cannot create temporary relation in non-temporary schema", position=name.pos
+        )
+    c.needs("temporary tables", name.pos)
+    if not c.authority.has(c.database, TEMPORARY):
+        raise sql_error(
+            "42501",
+            f'permission denied to create temporary tables in database "{c.info.database}"',
+            position=name.pos,
+        )
+    schema_name = own_schema(c.info)
+    found = c.catalog.schema(schema_name, c.info.database_id)
+    if found is None:
+        found = SchemaDesc(await allocate_ids(c.kv, 1), schema_name, database_id=c.info.database_id)
+        c.apply([found])
+    if not c.info.temporary:
+        c.info.temporary = schema_name
+        c.info.search_along(c.info.search_path)
+    return found.id

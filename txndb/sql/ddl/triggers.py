@@ -1,0 +1,215 @@
+"""CREATE, ALTER and DROP TRIGGER; ALTER TABLE … ENABLE and DISABLE TRIGGER."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.sql.binder.definitions import parse_located
+from txndb.sql.binder.overloads import visible_functions
+from txndb.sql.catalog.acl import lists
+from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.stored import written_out
+from txndb.sql.optimizer.routine_bodies import bind_when
+from txndb.sql.parse import ast
+from txndb.sql.parse.routinetree import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
+from txndb.sql.parse.walk import nodes_in
+from txndb.sql.types.core import TRIGGER
+
+Owner = TypeVar("Owner", bound=TableDesc | ViewDesc)
+
+
+def _relation(c: DdlContext, name: ast.Name) -> TableDesc | ViewDesc:
+    found = c.statement().find_relation(replace(name, pos=0))
+    if isinstance(found, VirtualTable):
+        raise sql_error("42501", f'permission denied: "{found.name}" is a system catalog')
+    if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
+        raise sql_error("42809", f'relation "{found.name}" cannot have triggers')
+    return found
+
+
+def _trigger(owner: TableDesc | ViewDesc, name: str) -> TriggerDesc:
+    for trigger in owner.triggers:
+        if trigger.name == name:
+            return trigger
+    raise sql_error("42704", f'trigger "{name}" for table "{owner.name}" does not exist')
+
+
+def with_trigger(owner: Owner, trigger: TriggerDesc) -> Owner:
+    """The relation with a new trigger, or with one changed; 42710 if another has its name."""
+    others = without_trigger(owner, trigger).triggers
+    if any(other.name == trigger.name for other in others):
+        raise sql_error("42710", f'trigger "{trigger.name}" for relation "{owner.name}" already exists')
+    return replace(owner, triggers=tuple(sorted((*others, trigger), key=lambda one: one.name)))
+
+
+def without_trigger(owner: Owner, trigger: TriggerDesc) -> Owner:
+    """The relation without it."""
+    return replace(owner, triggers=tuple(other for other in owner.triggers if other.id != trigger.id))
+
+
+async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
+    """CREATE [OR REPLACE] [CONSTRAINT] TRIGGER."""
+    c.needs("triggers", node.pos)
+    owner = _relation(c, node.table)
+    _check_kind(owner, node)
+    c.authority.must_have(owner, lists.TRIGGER)
+    _check_transitions(owner, node)
+    st, when = c.statement(), None
+    if node.when is not None:
+        _check_when(c, owner, node, node.when.expr)
+        when = written_out(st, node.when.text, lambda expr: bind_when(st, owner, expr))
+    old = next(
+        (t for t in owner.triggers if t.name == node.name and node.or_replace and not t.constraint), None
+    )
+    made = TriggerDesc(
+        old.id if old else await allocate_ids(c.kv, 1),
+        node.name,
+        _function(c, node.function).id,
+        node.timing,
+        node.events,
+        node.for_each_row,
+        _positions(owner, node.columns),
+        when,
+        node.arguments,
+        old_table=dict(node.transitions).get("old", ""),
+        new_table=dict(node.transitions).get("new", ""),
+        constraint=node.constraint,
+        deferral=node.deferral[:1].lower(),
+    )
+    c.apply([with_trigger(owner, made)])
+    return "CREATE TRIGGER"
+
+
+def _function(c: DdlContext, name: ast.Name) -> FunctionDesc:
+    found = next((f for _, f in visible_functions(c.statement(), name.parts) if not f.inputs), None)
+    if found is None:
+        raise sql_error("42883", f"function {name}() does not exist")
+    c.authority.must_have(found, lists.EXECUTE)
+    if found.result.type_oid != TRIGGER.oid:
+        raise sql_error("42P17", f"function {name} must return type trigger")
+    return found
+
+
+def _positions(owner: TableDesc | ViewDesc, names: Sequence[str]) -> tuple[int, ...]:
+    known = {column.name: column.position for column in owner.columns if not column.hidden}
+    for name in names:
+        if name not in known:
+            raise sql_error("42703", f'column "{name}" of relation "{owner.name}" does not exist')
+        if names.count(name) > 1:
+            raise sql_error("42701", f'column "{name}" specified more than once')
+    return tuple(known[name] for name in names)
+
+
+def _check_kind(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None:
+    instead, truncates = node.timing == "INSTEAD", "TRUNCATE" in node.events
+    if isinstance(owner, TableDesc) and instead:
+        raise sql_error(
+            "42809", f'"{owner.name}" is a table', detail="Tables cannot have INSTEAD OF triggers."
+        )
+    if isinstance(owner, ViewDesc) and (truncates or node.transitions or (node.for_each_row and not instead)):
+        raise sql_error("42809", f'"{owner.name}" is a view', detail="Views cannot have such triggers.")
+    if truncates and node.for_each_row:
+        raise FeatureNotSupportedError("TRUNCATE FOR EACH ROW triggers are not supported")
+    if instead and (not node.for_each_row or node.when or node.columns):
+        raise FeatureNotSupportedError(
+            "INSTEAD OF triggers must be FOR EACH ROW, without WHEN or a column list"
+        )
+    if node.or_replace and node.constraint:
+        raise FeatureNotSupportedError("CREATE OR REPLACE CONSTRAINT TRIGGER is not supported")
+
+
+def _check_transitions(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None:
+    for side, _ in node.transitions:
+        if node.timing != "AFTER":
+            raise sql_error("42P17", "transition table name can only be specified for an AFTER trigger")
+        if len(node.events) > 1 or node.columns or "TRUNCATE" in node.events:
+            raise FeatureNotSupportedError(
+                "transition tables need one event, which has rows and no column list"
+            )
+        if node.events[0] == _WITHOUT[side]:
+            raise sql_error("42P17", f"{side.upper()} TABLE cannot be specified for {node.events[0]}")
+    if len(set(dict(node.transitions).values())) < len(node.transitions):
+        raise sql_error(
+            "42P17", f'the transition tables of "{owner.name}" must be different, and named differently'
+        )
+
+
+_WITHOUT: Final = {"old": "INSERT", "new": "DELETE"}
+"""The event that has no such row."""
+
+
+def _check_when(c: DdlContext, owner: TableDesc | ViewDesc, node: CreateTrigger, condition: ast.Expr) -> None:
+    bind_when(c.statement(), owner, condition)
+    generated = {
+        column.name for column in owner.columns if column.generated is not None and not column.hidden
+    }
+    for name in nodes_in(condition):
+        if isinstance(name, ast.ColumnRef | ast.Star):
+            side, *column = name.parts[-2:] if isinstance(name, ast.ColumnRef) else name.qualifier
+            if not node.for_each_row or _WITHOUT[side] in node.events:
+                message = f"this trigger's WHEN condition cannot reference {side.upper()} values"
+                raise sql_error("42P17", message, position=name.pos)
+            if (node.timing, side) == ("BEFORE", "new") and generated.intersection(column or generated):
+                message = "BEFORE trigger's WHEN condition cannot reference NEW generated columns"
+                raise sql_error("42P17", message, position=name.pos)
+
+
+async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
+    """DROP TRIGGER."""
+    try:
+        owner = _relation(c, node.table)
+        c.authority.must_own(owner)
+        c.apply([without_trigger(owner, _trigger(owner, node.name))])
+    except SqlError as error:
+        if not node.if_exists or error.code not in ("42P01", "42704"):
+            raise
+        c.note(f"{error.message}, skipping")
+    return "DROP TRIGGER"
+
+
+async def alter_trigger(c: DdlContext, node: AlterTrigger) -> str:
+    """ALTER TRIGGER … RENAME, COMMENT ON TRIGGER."""
+    owner = _relation(c, node.table)
+    c.authority.must_own(owner)
+    old = _trigger(owner, node.name)
+    c.apply(
+        [with_trigger(owner, replace(old, name=node.new) if node.new else replace(old, comment=node.comment))]
+    )
+    return "ALTER TRIGGER" if node.new else "COMMENT"
+
+
+async def enable_trigger(c: DdlContext, table: TableDesc, action: EnableTrigger) -> TableDesc:
+    """ENABLE or DISABLE TRIGGER. Foreign keys are no triggers here: ALL leaves them in force."""
+    for trigger in table.triggers if action.name is None else (_trigger(table, action.name),):
+        table = with_trigger(table, replace(trigger, state=action.state))
+    return table
+
+
+def without_triggers_of(c: DdlContext, table: TableDesc, action: ast.DropColumn | ast.SetType) -> TableDesc:
+    """The table without the triggers that name a column which goes by CASCADE; else such a one is an error."""
+    column = table.column(action.name if isinstance(action, ast.DropColumn) else action.column)
+    for trigger in table.triggers:
+        named = [
+            n.parts[1:]
+            for n in nodes_in(parse_located(trigger.when or "true"))
+            if isinstance(n, ast.ColumnRef)
+        ]
+        if column is None or not (column.position in trigger.columns or (column.name,) in named):
+            continue
+        if isinstance(action, ast.SetType):
+            raise FeatureNotSupportedError("cannot alter type of a column used in a trigger definition")
+        c.cascade(
+            f"column {column.name} of table {table.name}",
+            [f"trigger {trigger.name} on table {table.name}"],
+            action.cascade,
+        )
+        table = without_trigger(table, trigger)
+        c.apply([table])
+    return table

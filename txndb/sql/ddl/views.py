@@ -1,0 +1,299 @@
+"""Views, tables made of queries, and materialized views: which are tables that keep the query that fills them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+from msgspec.structs import replace
+
+from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.sql.binder.queries import QueryBinder
+from txndb.sql.binder.scope import Scope, target_schema_id
+from txndb.sql.binder.targets import ChangeTarget
+from txndb.sql.binder.views import bind_view, without_stars
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc, rowid_name
+from txndb.sql.catalog.rowtypes import stored_fields
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.ddl.alter_views import check_view_options
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.lookup import must_be_here
+from txndb.sql.ddl.schemas import find_object
+from txndb.sql.ddl.stored import with_regclass_schemas
+from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.table import column_type
+from txndb.sql.optimizer.planner import plan_statement
+from txndb.sql.parse import ast, parse_one
+from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, element_of
+
+
+def _columns(names: list[str], types: list[SqlType], given: tuple[str, ...], what: str) -> list[ColumnDesc]:
+    """The columns of what a query makes; 42601 and 42701 for names that do not fit."""
+    if len(given) > len(names):
+        raise sql_error("42601", f"{what} specifies more column names than columns")
+    names = [*given, *names[len(given) :]]
+    for at, name in enumerate(names):
+        if name in names[:at]:
+            raise sql_error("42701", f'column "{name}" specified more than once')
+    return [
+        ColumnDesc(at, name, TEXT.oid if type_.oid == UNKNOWN.oid else type_.oid, type_.typmod)
+        for at, (name, type_) in enumerate(zip(names, types, strict=True))
+    ]
+
+
+async def create_view(c: DdlContext, node: ast.CreateView) -> str:
+    """CREATE [OR REPLACE] VIEW, CREATE MATERIALIZED VIEW."""
+    if node.materialized:
+        return await _create_materialized(c, node)
+    must_be_here(c.info, node.name)
+    c.needs("views", node.pos)
+    name = node.name.name
+    st = c.statement()
+    st.stars, st.demands.with_policies = {}, False
+    plan, names = QueryBinder(st).bind_query(node.query, Scope())
+    columns = _columns(names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
+    text = with_regclass_schemas(st, without_stars(node.text, node.start, st.stars))
+    schema_id = await schema_for(c, node.name, _persistence(c, node, st.relations))
+    old = c.catalog.relation(c.info.database_id, name, schema_id)
+    if old is not None or c.catalog.name_taken(c.info.database_id, schema_id, name):
+        if not node.or_replace:
+            raise sql_error("42P07", f'relation "{name}" already exists')
+        if not isinstance(old, ViewDesc):
+            raise sql_error("42809", f'"{name}" is not a view')
+        c.authority.must_own(old)
+        _check_replacement(old, columns)
+    made = ViewDesc(
+        old.id if old is not None else await allocate_ids(c.kv, 1),
+        c.info.database_id,
+        schema_id,
+        name,
+        tuple(columns),
+        text,
+        c.info.path_to_keep(c.catalog),
+        tuple(st.relations),
+        old.comment if old is not None else "",
+    )
+    made = c.owned(replace(made, options=node.options))
+    check_view_options(c, made)
+    if old is not None:
+        made = replace(
+            made,
+            columns=(*old.columns, *columns[len(old.columns) :]),
+            triggers=old.triggers,
+            owner_id=old.owner_id,
+            acl=old.acl,
+        )
+    if made.id in made.uses:
+        raise sql_error("42P17", f'infinite recursion detected in rules for relation "{name}"')
+    c.apply([made])
+    c.apply([replace(made, writable=_writable(c, made))])
+    return "CREATE VIEW"
+
+
+def _writable(c: DdlContext, view: ViewDesc) -> tuple[int, ...]:
+    name = ast.Name((c.catalog.descriptors[view.schema_id].name, view.name))
+    try:
+        target = ChangeTarget(QueryBinder(c.inspecting()), name, "UPDATE")
+    except SqlError:
+        return ()
+    return () if target.instead else tuple(at for at, column in enumerate(target.columns.values()) if column)
+
+
+def _persistence(c: DdlContext, node: ast.CreateView, uses: Iterable[int]) -> str:
+    """A view of something temporary is temporary."""
+    if node.persistence == "UNLOGGED":
+        raise sql_error("42601", "views cannot be unlogged because they do not have storage")
+    own = c.catalog.schema(c.info.temporary, c.info.database_id) if c.info.temporary else None
+    if (
+        own
+        and node.persistence != "TEMPORARY"
+        and any(getattr(c.catalog.by_id(i), "schema_id", 0) == own.id for i in uses)
+    ):
+        c.note(f'view "{node.name.name}" will be a temporary view')
+        return "TEMPORARY"
+    return node.persistence
+
+
+def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
+    """What reads the old view must be able to read the new one."""
+    if len(columns) < len(old.columns):
+        raise sql_error("42P16", "cannot drop columns from view")
+    for before, after in zip(old.columns, columns, strict=False):
+        if before.name != after.name:
+            raise sql_error(
+                "42P16",
+                f'cannot change name of view column "{before.name}" to "{after.name}"',
+                hint="Use ALTER VIEW ... RENAME COLUMN ... to change name of view column instead.",
+            )
+        if (before.type_oid, before.typmod) != (after.type_oid, after.typmod):
+            raise sql_error("42P16", f'cannot change data type of view column "{before.name}"')
+
+
+def check_views(c: DdlContext, before: Catalog, what: str, *, cascade: bool) -> None:
+    """Views that the change since `before` has left without something they read: by CASCADE they go too, else 2BP01."""
+    here = c.info.database_id
+    old, new = before.noting(None), c.catalog.noting(None)
+    views = new.views(here)
+    gone: list[str] = []
+    while views:
+        changed = {i for view in views for i in view.uses if new.by_id(i) is not old.by_id(i)}
+        broken = [view for view in views if changed & set(view.uses) and not _works(c, view)]
+        if not broken:
+            break
+        if not cascade:
+            raise sql_error(
+                "2BP01",
+                f"cannot {what} because other objects depend on it",
+                detail="\n".join(
+                    f"view {view.name} depends on {_reason(old, view, changed)}" for view in broken
+                ),
+                hint="Use DROP ... CASCADE to drop the dependent objects too.",
+            )
+        gone += [view.name for view in broken]
+        c.apply([], [view.id for view in broken])
+        new = c.catalog.noting(None)
+        views = new.views(here)
+    c.cascaded += [f"view {name}" for name in gone]
+
+
+def _reason(old: Catalog, view: ViewDesc, changed: set[int]) -> str:
+    found = next(old.by_id(i) for i in view.uses if i in changed)
+    kind = "view" if isinstance(found, ViewDesc) else "table" if isinstance(found, TableDesc) else "sequence"
+    return f"{kind} {getattr(found, 'name', '')}"
+
+
+def _works(c: DdlContext, view: ViewDesc) -> bool:
+    """Whether the view's query gives what it gave."""
+    try:
+        plan = bind_view(QueryBinder(c.inspecting()), view)
+    except TxndbError:
+        return False
+    return [column.type.oid for column in plan.columns] == [column.type_oid for column in view.columns] or (
+        all(
+            column.type_oid == TEXT.oid or made.type.oid == column.type_oid
+            for column, made in zip(view.columns, plan.columns, strict=True)
+        )
+    )
+
+
+# --- tables from queries
+
+
+async def create_table_as(c: DdlContext, node: ast.CreateTableAs) -> str:
+    """CREATE TABLE … AS."""
+    if node.on_commit and node.persistence != "TEMPORARY":
+        raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
+    schema_id = await schema_for(c, node.name, node.persistence)
+    made = await _make(
+        c, schema_id, node.name, node.query, node.columns, "CREATE TABLE AS", node.if_not_exists
+    )
+    if made is None:
+        return "CREATE TABLE AS"
+    return f"SELECT {await _fill(c, made, node.query)}" if node.with_data else "CREATE TABLE AS"
+
+
+async def _make(
+    c: DdlContext,
+    schema_id: int,
+    name: ast.Name,
+    query: ast.Query,
+    given: tuple[str, ...],
+    what: str,
+    if_not_exists: bool,
+) -> TableDesc | None:
+    """An empty table for a query's rows."""
+    must_be_here(c.info, name)
+    if c.catalog.name_taken(c.info.database_id, schema_id, name.name):
+        if not if_not_exists:
+            raise sql_error("42P07", f'relation "{name.name}" already exists')
+        c.note(f'relation "{name.name}" already exists, skipping', "42P07")
+        return None
+    output = plan_statement(c.statement(), query, to_run=False).output or ()
+    columns = _columns([o.name for o in output], [o.type for o in output], given, what)
+    for column in columns:
+        if (element_of(type_ := column_type(column)) or type_).category == "P":
+            raise sql_error("42P16", f'column "{column.name}" has pseudo-type {type_}')
+    columns = [
+        replace(column, fields=stored_fields(c.catalog, column.type_oid), domain_id=made.domain_id)
+        for column, made in zip(columns, output, strict=True)
+    ]
+    first = await allocate_ids(c.kv, 2)
+    rowid = ColumnDesc(len(columns), rowid_name(c.name for c in columns), INT8.oid, -1, True, hidden=True)
+    primary = IndexDesc(first + 1, f"{name.name}_rowid", (rowid.position,), (False,), True)
+    made = c.owned(
+        TableDesc(
+            first,
+            c.info.database_id,
+            schema_id,
+            name.name,
+            (*columns, rowid),
+            len(columns) + 1,
+            primary,
+            False,
+        )
+    )
+    c.apply([made])
+    return made
+
+
+async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
+    """Insert a query's rows; how many. They are not tested against domains: an outer join may give NULL of any."""
+    c.apply([replace(table, columns=tuple(replace(column, domain_id=0) for column in table.columns))])
+    schema = next(s.name for s in c.catalog.schemas(c.info.database_id) if s.id == table.schema_id)
+    insert = ast.Insert(ast.Name((schema, table.name)), None, (), (), query)
+    st = c.statement()
+    st.demands.filled = table.id
+    plan = plan_statement(st, insert)
+    x = c.x.with_params([*c.x.params, *[None] * plan.outer_count])
+    x.catalog = c.catalog
+    count, _ = await Executable(c.catalog, plan).run(x)
+    c.apply([table])
+    return count
+
+
+async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
+    c.needs("materialized views", node.pos)
+    st = c.statement()
+    st.stars = {}
+    QueryBinder(st).bind_query(node.query, Scope())
+    text = with_regclass_schemas(st, without_stars(node.text, node.start, st.stars))
+    schema_id = target_schema_id(c.catalog, c.info, node.name)
+    made = await _make(
+        c, schema_id, node.name, node.query, node.columns, "CREATE MATERIALIZED VIEW", node.if_not_exists
+    )
+    if made is None:
+        return "CREATE MATERIALIZED VIEW"
+    count = await _fill(c, made, node.query) if node.with_data else 0
+    c.apply(
+        [
+            msgspec.structs.replace(
+                made, query=text, search_path=c.info.path_to_keep(c.catalog), populated=node.with_data
+            )
+        ]
+    )
+    return f"SELECT {count}" if node.with_data else "CREATE MATERIALIZED VIEW"
+
+
+async def refresh(c: DdlContext, node: ast.Refresh) -> str:
+    """REFRESH MATERIALIZED VIEW: its rows are made anew under new index ids."""
+    found = find_object(c, "MATERIALIZED VIEW", node.name)
+    assert isinstance(found, TableDesc)
+    indexes = (found.primary, *found.indexes)
+    first = await allocate_ids(c.kv, len(indexes))
+    for index in indexes:
+        c.discard(found, index)
+    primary, *others = (msgspec.structs.replace(index, id=first + at) for at, index in enumerate(indexes))
+    empty = msgspec.structs.replace(found, primary=primary, indexes=tuple(others), query="")
+    c.apply([empty])
+    if node.with_data:
+        query = parse_one(found.query)
+        assert isinstance(query, ast.Query)
+        info, c.info = c.info, replace(c.info, search_path=found.search_path, role_id=found.owner_id)
+        try:
+            await _fill(c, empty, query)
+        finally:
+            c.info = info
+    c.apply([msgspec.structs.replace(empty, query=found.query, populated=node.with_data)])
+    return "REFRESH MATERIALIZED VIEW"

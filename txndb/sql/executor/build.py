@@ -1,0 +1,493 @@
+"""Physical plans to running operators: expressions are compiled here, once per plan."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from txndb.errors import InternalError
+from txndb.sql.binder.functions import CATALOG_ROWS
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.codegen import (
+    Batch,
+    Codegen,
+    batch_filter,
+    batch_project,
+    batch_value,
+    bounded_project,
+    may_widen,
+    row_condition,
+    row_list,
+    row_tuple,
+)
+from txndb.sql.executor.effects import Effects, SharedOnDemand, with_effects_above
+from txndb.sql.executor.operators import base as ops
+from txndb.sql.executor.operators.aggregate import DigestedAggregate, aggregate_operator
+from txndb.sql.executor.operators.append import Append
+from txndb.sql.executor.operators.apply import Apply, KeyedRows
+from txndb.sql.executor.operators.distinct import Distinct
+from txndb.sql.executor.operators.function_scan import function_rows, one_by_one
+from txndb.sql.executor.operators.inverted_scan import InvertedScan
+from txndb.sql.executor.operators.join import HashJoin, LoopJoin
+from txndb.sql.executor.operators.lock_rows import Claims, Target
+from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking
+from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
+from txndb.sql.executor.operators.scan import BoundsCode, LookupJoin, PointScan, SpanScan, VirtualScan
+from txndb.sql.executor.operators.setop import SetOperation
+from txndb.sql.executor.operators.sort import Order, Sort
+from txndb.sql.executor.operators.values import plain_rows
+from txndb.sql.executor.operators.window import Function, Window
+from txndb.sql.executor.pushdown import Groups, can_digest
+from txndb.sql.executor.pushdown import Rows as AllRows
+from txndb.sql.executor.read_committed import Chosen, KeysOf
+from txndb.sql.executor.scan_spec import make_program
+from txndb.sql.executor.sizes import short_key
+from txndb.sql.executor.table import TableCodec, table_codec
+from txndb.sql.plan import physical as ph
+from txndb.sql.plan.expr import OUTER_PARAM, Bound, Call, Case, Col, Const, Places, columns_of, is_volatile
+from txndb.sql.types import group_key, sort_key
+from txndb.sql.types.core import BOOL
+
+
+class Builder:
+    """Builds the operators of one plan. `param_count`: the client's and lifted parameters, before outer columns."""
+
+    def __init__(self, catalog: Catalog, param_count: int) -> None:
+        self.catalog = catalog
+        self.param_count = param_count
+        self.effects = Effects()
+        self.shares_rows = False
+        """Whether an operator keeps the rows of a CTE in the statement's context."""
+        self._locking = 0
+        """How many of the scans built so far lock their rows."""
+
+    def gen(self, node: ph.Physical | None = None) -> Codegen:
+        """A code generator over an operator's rows."""
+        if node is None:
+            return Codegen({}, self.param_count)
+        return Codegen(node.layout, self.param_count, node.nonnull)
+
+    def build(self, node: ph.Physical) -> ops.Operator:
+        """The operator of a physical node."""
+        if self.effects.possible and type(node) in _MAY_STOP_EARLY:
+            build = partial(_BUILDERS[type(node)], self, node)
+            return self.effects.below(build, on_demand=_MAY_STOP_EARLY[type(node)])
+        if self.effects.possible:
+            node = with_effects_above(node)
+        return _BUILDERS[type(node)](self, node)
+
+    def _input(self, node: ph.Physical, exprs: Sequence[Bound]) -> ops.Operator:
+        """The input of an operator that evaluates `exprs` for each row."""
+        return (
+            self.effects.input_of(exprs, partial(self.build, node))
+            if self.effects.possible
+            else self.build(node)
+        )
+
+    def root(
+        self, node: ph.Physical, target: TableCodec | None = None, keys_of: KeysOf | None = None
+    ) -> ops.Operator:
+        """The operator of all that a statement reads. `target`: each row begins with one to be changed there.
+        `keys_of` gives the keys of such rows where they are of several tables."""
+        before = self._locking
+        built = self.build(node)
+        if self._locking == before:
+            return built
+        alone = self._locking == before + 1
+        keys_of = keys_of if target is None else target.primary.unique_keys
+        return Chosen(built, keys_of if alone else None)
+
+    # --- leaves
+
+    def _row_locking(self, node: ph.IndexScan) -> ScanLocking | None:
+        """Count a scan that locks its rows, and return how a locking clause changes its view, if it does."""
+        self._locking += bool(node.lock) and node.wait_policy != "NOWAIT"
+        locking = ScanLocking(self.catalog, node) if node.wait_policy else None
+        return locking if locking is not None and locking.is_needed else None
+
+    def _scan(self, node: ph.IndexScan) -> ops.Operator:
+        locking, scan = self._row_locking(node), self._read(node)
+        return scan if locking is None else LockingScan(scan, locking)
+
+    def _read(self, node: ph.IndexScan) -> ops.Operator:
+        table = table_codec(self.catalog, node.table)
+        if node.search is not None:
+            whole = self._read(msgspec.structs.replace(node, search=None))
+            value, test = (
+                row_tuple(self.gen(), (node.search.value,)),
+                batch_filter(self.gen(node), node.filters),
+            )
+            return InvertedScan(table, node.search, value, test, node.lock, whole)
+        index = table.index_codec(node.index.id)
+        lock = node.lock
+        bounds = self.bounds(table, node, self.gen())
+        if node.point and index.primary:
+            keep = batch_filter(self.gen(node), node.filters) if node.filters else None
+            return PointScan(table, bounds, keep, lock)
+        lookup = not node.covering
+        program = None
+        if node.filters and not lookup and not node.point:
+            program = make_program(table, index, node.layout, node.filters, self.gen())
+        keep = None
+        if node.filters and program is None:
+            keep = batch_filter(self.gen(node), node.filters)
+        limit = row_tuple(self.gen(), node.limit) if node.limit else None
+        pages = None
+        if not (lookup or node.point or node.reverse or node.limit or node.lock):
+            filters = node.filters if program is not None else ()
+            pages = make_program(table, index, node.layout, filters, self.gen(), AllRows())
+        return SpanScan(
+            table,
+            index,
+            bounds,
+            point=node.point,
+            lookup=lookup,
+            reverse=node.reverse,
+            keep=keep,
+            program=program,
+            limit=limit,
+            lock=lock,
+            pages=pages,
+            used=_used_slots(node),
+        )
+
+    def bounds(self, table: TableCodec, node: ph.IndexScan, gen: Codegen) -> BoundsCode:
+        """An index scan's bounds, compiled over the rows `gen` knows."""
+        index = table.index_codec(node.index.id)
+        b = node.bounds
+        values = row_tuple(_fresh(gen), b.equal)
+        list_values = row_tuple(_fresh(gen), b.in_list) if b.in_list is not None else None
+        range_values = None
+        if b.low is not None or b.high is not None:
+            null = Const(BOOL, None)
+            flags = (Const(BOOL, b.low is not None), Const(BOOL, b.high is not None))
+            range_values = row_tuple(_fresh(gen), (b.low or null, b.high or null, *flags))
+        return BoundsCode(index, b, values, list_values, range_values)
+
+    def _append(self, node: ph.AppendRows) -> ops.Operator:
+        before = self._locking
+        members = dict(zip(node.member_ids, map(self.build, node.members), strict=True))
+        self._locking = min(self._locking, before + 1)  # they are one relation
+        return Append(
+            members, node.pruning, row_tuple(self.gen(), node.pruning.values if node.pruning else ())
+        )
+
+    def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
+        return VirtualScan(node.table, node.asked, by_oid=node.by_oid)
+
+    def _function(self, node: ph.FunctionRows) -> ops.Operator:
+        self.effects.note(node.args)
+        args = row_tuple(self.gen(), node.args)
+        types = [a.type for a in node.args]
+        parts = node.lockstep or ((node.name, len(types), 1),)
+        if len(parts) == 1 and not node.ordinality and parts[0][0] != CATALOG_ROWS:
+            return ops.Generated(one_by_one(parts[0][0], args, types))
+        return ops.Constant(function_rows(parts, args, types, node.ordinality))
+
+    def _constant(self, node: ph.ConstantRows) -> ops.Operator:
+        if self.effects.note(expr for row in node.exprs for expr in row) and len(node.exprs) > 1:
+            return ops.Singly(*(ops.Constant(self.constant((row,))) for row in node.exprs))
+        return ops.Constant(self.constant(node.exprs))
+
+    def constant(self, exprs: Sequence[Sequence[Bound]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
+        """`(_, p, ctx) -> rows` of expressions without columns."""
+        return plain_rows(exprs, self.param_count) or row_list(self.gen(), exprs)
+
+    # --- rows to rows
+
+    def _filter(self, node: ph.FilterRows) -> ops.Operator:
+        below = self._input(node.input, node.conditions)
+        if _is_gate(node):
+            return ops.Gate(below, row_condition(self.gen(), node.conditions))
+        return ops.Filter(below, batch_filter(self.gen(node.input), node.conditions))
+
+    def _project(self, node: ph.ProjectRows) -> ops.Operator:
+        below = node.input
+        if isinstance(below, ph.FilterRows) and not _is_gate(below) and not self.effects.possible:
+            return _projection(self.build(below.input), self.gen(below.input), node.exprs, below.conditions)
+        return _projection(self._input(below, node.exprs), self.gen(below), node.exprs)
+
+    def _limit(self, node: ph.LimitRows) -> ops.Operator:
+        null = Const(BOOL, None)
+        bounds = row_tuple(self.gen(), (node.limit or null, node.offset or null))
+        return ops.Limit(self.build(node.input), bounds)
+
+    def _window(self, node: ph.WindowRows) -> ops.Operator:
+        call, below = node.calls[0], node.input
+        partition = self.group_keys(below, call.partition) if call.partition else None
+        peers = self.group_keys(below, [key for key, _, _ in call.order]) if call.order else None
+        return Window(self.build(below), partition, peers, [Function(self, below, c) for c in node.calls])
+
+    def _sort(self, node: ph.SortRows) -> ops.Operator:
+        wanted = row_tuple(self.gen(), node.limit) if node.limit else None
+        keys = [self._sort_key(node.input, item.expr) for item in node.items]
+        order = Order([(item.descending, item.nulls_first) for item in node.items])
+        return Sort(self.build(node.input), keys, order, wanted)
+
+    def _sort_key(self, below: ph.Physical, expr: Bound) -> Batch:
+        """What rows are compared by; None for NULL."""
+        gen = self.gen(below)
+        source = gen.value(expr)
+        key = sort_key(expr.type)
+        if key is not None:
+            name = gen.temp()
+            source = f"None if ({name} := {source}) is None else {gen.bind(key, 'key')}({name})"
+        made: Batch = gen.function("rows, p, ctx", f"[{source} for r in rows]")
+        return made
+
+    def _distinct(self, node: ph.DistinctRows) -> ops.Operator:
+        return Distinct(self.build(node.input), self.group_keys(node.input, node.keys))
+
+    def group_keys(
+        self, below: ph.Physical, exprs: Sequence[Bound], *, join: bool = False, short: bool = False
+    ) -> Batch:
+        """Hashable keys, equal exactly when SQL's grouping says so. For joins: None if any part is NULL. With `short`,
+        long values are replaced by their digests; keys that are compared with each other must agree in that."""
+        gen = self.gen(below)
+        parts = [e if (key := group_key(e.type)) is None else Call(e.type, "key", (e,), key) for e in exprs]
+        if short:
+            parts = [Call(e.type, "short key", (e,), short_key) for e in parts]
+        if len(parts) == 1:
+            body = gen.value(parts[0])
+        elif not join:
+            body = f"({gen.items(parts)})"
+        else:
+            names = [gen.temp() for _ in parts]
+            checks = " or ".join(
+                f"({n} := {gen.value(e)}) is None" for n, e in zip(names, parts, strict=True)
+            )
+            body = f"None if {checks} else ({', '.join(names)})"
+        made: Batch = gen.function("rows, p, ctx", f"[{body} for r in rows]")
+        return made
+
+    def _set_op(self, node: ph.SetOperation) -> ops.Operator:
+        left, right = self.build(node.left), self.build(node.right)
+        if node.op == "UNION" and node.all:
+            return ops.UnionAll(left, right)
+        columns = {slot: column for column, slot in node.left.layout.items()}
+        either = msgspec.structs.replace(
+            node.left, nonnull=frozenset()
+        )  # the key is also that of the right input's rows
+        key = self.group_keys(either, [Col(node.types[slot], columns[slot]) for slot in range(node.width)])
+        if node.op == "UNION":
+            return Distinct(ops.UnionAll(left, right), key)
+        return SetOperation(node.op, node.all, left, right, key)
+
+    def _hash_aggregate(self, node: ph.HashAggregate, below: ops.Operator) -> ops.Operator:
+        """Keys and arguments that may be wide are computed by a projection below, which bounds their batches."""
+        inputs = [*node.keys, *(e for a in node.aggregates for e in a.children())]
+        if any(map(may_widen, inputs)) and not any(
+            a.filter and is_volatile(a.filter) for a in node.aggregates
+        ):
+            exprs, projected = _over_projection(node)
+            below, node = _projection(below, self.gen(node.input), exprs), projected
+        return aggregate_operator(
+            self, node, below, self.group_keys(node.input, node.keys) if node.keys else None
+        )
+
+    def _aggregate(self, node: ph.HashAggregate) -> ops.Operator:
+        below = self.build(node.input)
+        if isinstance(below, HashJoin) and not node.keys:
+            below.unread = all(a.name == "count" and not a.args and a.filter is None for a in node.aggregates)
+        whole = self._hash_aggregate(node, below)
+        scan = node.input
+        if (
+            isinstance(scan, ph.IndexScan)
+            and isinstance(below, SpanScan)
+            and below.pages is not None
+            and below.keep is None
+            and can_digest(node.keys, node.aggregates)
+        ):
+            groups = Groups(node.keys, node.aggregates)
+            program = make_program(below.table, below.index, scan.layout, scan.filters, self.gen(), groups)
+            if program is not None:
+                return DigestedAggregate(whole, below, program, node)
+        return whole
+
+    def _apply(self, node: ph.ApplyRows) -> ops.Operator:
+        outer = None
+        if node.outer:
+            outer = batch_project(self.gen(node.input), [c for c, _ in node.outer])
+        slots = [self.param_count + index - OUTER_PARAM for _, index in node.outer]
+        keyed = None
+        if node.keyed is not None:
+            below, short = node.keyed.subplan, _any_wide(node.keyed.inner, node.keyed.outer)
+            keyed = KeyedRows(
+                self.build(below),
+                node.kind,
+                self.group_keys(below, node.keyed.inner, join=True, short=short),
+                self.group_keys(node.input, node.keyed.outer, join=True, short=short),
+                node.keyed.indexed,
+            )
+        rows, before = self.build(node.input), self.effects.count
+        subplan = self.effects.below(partial(self.build, node.subplan), on_demand=True)
+        return Apply(
+            ops.Singly(rows) if self.effects.count > before else rows,
+            subplan,
+            node.kind,
+            outer,
+            slots,
+            node.subplan.width,
+            forms=any(c.type.has_forms for c, _ in node.outer),
+            again=node.again,
+            first=None if node.first is None else self.param_count + node.first - OUTER_PARAM,
+            keyed=keyed,
+            may_fail=node.may_fail,
+        )
+
+    def _claimed(self, node: ph.ClaimedRows) -> ops.Operator:
+        wanted = row_tuple(self.gen(), node.limit) if node.limit else None
+        targets = [
+            Target(self.catalog, target, [node.layout[column.id] for column in target.key])
+            for target in node.targets
+        ]
+        return Claims(self.build(node.input), targets, wanted=wanted)
+
+    def _recursive(self, node: ph.RecursiveRows) -> ops.Operator:
+        columns = {slot: column for column, slot in node.layout.items()}
+        keys = [Col(type_, columns[slot]) for slot, type_ in enumerate(node.types)]
+        key = None if node.all else self.group_keys(node, keys)
+        return Recursive(self.build(node.base), self.build(node.step), node.number, key)
+
+    def _working(self, node: ph.WorkingTable) -> ops.Operator:
+        return WorkingTable(node.number)
+
+    def _shared(self, node: ph.SharedRows) -> ops.Operator:
+        self.shares_rows, before = True, self.effects.count
+        rows = self.build(node.input)
+        return (SharedOnDemand if self.effects.count > before else ops.Shared)(rows, node.number)
+
+    # --- joins
+
+    def _condition(self, node: ph.Physical, conditions: Sequence[Bound]) -> Any:
+        if not conditions:
+            return None
+        gen = Codegen(node.layout, self.param_count)
+        return row_condition(gen, conditions)
+
+    def _hash_join(self, node: ph.HashJoin) -> ops.Operator:
+        short = _any_wide(node.left_keys, node.right_keys)
+        return HashJoin(
+            self._input(node.left, node.conditions),
+            self.build(node.right),
+            kind=node.kind,
+            left_key=self.group_keys(node.left, node.left_keys, join=True, short=short),
+            right_key=self.group_keys(node.right, node.right_keys, join=True, short=short),
+            left_width=node.left.width,
+            right_width=node.right.width,
+            condition=self._condition(node, node.conditions),
+        )
+
+    def _loop_join(self, node: ph.LoopJoin) -> ops.Operator:
+        return LoopJoin(
+            self._input(node.left, node.conditions),
+            self.build(node.right),
+            kind=node.kind,
+            left_width=node.left.width,
+            right_width=node.right.width,
+            condition=self._condition(node, node.conditions),
+        )
+
+    def _lookup_join(self, node: ph.LookupJoin) -> ops.Operator:
+        inner = node.inner
+        table = table_codec(self.catalog, inner.table)
+        index = table.index_codec(inner.index.id)
+        return LookupJoin(
+            self._input(node.left, node.conditions),
+            table,
+            index,
+            self.bounds(table, inner, self.gen(node.left)),
+            kind=node.kind,
+            point=inner.point,
+            lookup=not inner.covering,
+            inner_width=inner.width,
+            condition=self._condition(node, node.conditions),
+            lock=inner.lock,
+            locking=self._row_locking(inner),
+        )
+
+
+def _projection(
+    below: ops.Operator, gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()
+) -> ops.Operator:
+    if any(map(may_widen, exprs)):
+        return ops.WideProject(below, bounded_project(gen, exprs, conditions))
+    return ops.Project(below, batch_project(gen, exprs, conditions))
+
+
+def _any_wide(left: Sequence[Bound], right: Sequence[Bound]) -> bool:
+    """Whether either side of a join computes a key that may be of any size."""
+    return any(map(may_widen, (*left, *right)))
+
+
+def _over_projection(node: ph.HashAggregate) -> tuple[list[Bound], ph.HashAggregate]:
+    """Split an aggregation into the expressions that it reads, and an aggregation of their values."""
+    exprs: list[Bound] = []
+    places = Places()
+
+    def column(expr: Bound, condition: Bound | None = None) -> Bound:
+        if condition is not None:  # The arguments are not evaluated for rows that FILTER drops.
+            expr = Case(expr.type, ((condition, expr),), Const(expr.type, None))
+        if places.add(expr):
+            exprs.append(expr)
+        return Col(expr.type, places[expr])
+
+    keys = tuple(map(column, node.keys))
+    aggregates = tuple(
+        a.with_children(tuple(column(e, None if e is a.filter else a.filter) for e in a.children()))
+        for a in node.aggregates
+    )
+    rows = ph.Physical(layout={at: at for at in range(len(exprs))}, width=len(exprs))
+    return exprs, msgspec.structs.replace(node, input=rows, keys=keys, aggregates=aggregates)
+
+
+def _used_slots(node: ph.IndexScan) -> frozenset[int] | None:
+    """The slots of a scan's rows that are read; None where that is all of them."""
+    if node.used is None or len(node.used) >= len(node.layout):
+        return None
+    return frozenset(node.layout[column] for column in node.used if column in node.layout)
+
+
+def _is_gate(node: ph.FilterRows) -> bool:
+    return not any(columns_of(c) or is_volatile(c) for c in node.conditions)
+
+
+def _fresh(gen: Codegen) -> Codegen:
+    return Codegen(gen.layout, gen.param_count, gen.nonnull)
+
+
+def _unknown(_: Builder, node: Any) -> ops.Operator:
+    raise InternalError(f"no operator for {type(node).__name__}")
+
+
+_MAY_STOP_EARLY: dict[type, bool] = {ph.LimitRows: True, ph.SortRows: False, ph.HashAggregate: False}
+"""Operators that decide by themselves whether all rows of their input are consumed."""
+_BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
+    ph.IndexScan: Builder._scan,
+    ph.AppendRows: Builder._append,
+    ph.VirtualRows: Builder._virtual,
+    ph.FunctionRows: Builder._function,
+    ph.ConstantRows: Builder._constant,
+    ph.FilterRows: Builder._filter,
+    ph.ProjectRows: Builder._project,
+    ph.LimitRows: Builder._limit,
+    ph.SortRows: Builder._sort,
+    ph.WindowRows: Builder._window,
+    ph.DistinctRows: Builder._distinct,
+    ph.SetOperation: Builder._set_op,
+    ph.HashAggregate: Builder._aggregate,
+    ph.ApplyRows: Builder._apply,
+    ph.SharedRows: Builder._shared,
+    ph.RecursiveRows: Builder._recursive,
+    ph.ClaimedRows: Builder._claimed,
+    ph.WorkingTable: Builder._working,
+    ph.HashJoin: Builder._hash_join,
+    ph.LoopJoin: Builder._loop_join,
+    ph.LookupJoin: Builder._lookup_join,
+    ph.Physical: _unknown,
+}
+
+__all__ = ["Builder", "batch_value"]

@@ -1,0 +1,684 @@
+"""Bound expressions compiled to Python source: once per plan, never interpreted per row.
+
+A generated function handles a batch: `[(…) for r in rows if …]`, with parameters read into locals first. NULL is None;
+a strict call tests its nullable arguments inline. A condition has two forms besides its value: an expression that is
+truthy exactly when the condition is TRUE (for filters), and one for FALSE (for NOT inside them).
+
+Invariants:
+1. Each subexpression is evaluated at most once per row, arguments left to right.
+2. Only names of this module's making occur in the source; values and functions come in through the namespace, so no
+   text of a user's is ever compiled.
+3. No function is long or deeply nested, for Python compiles each in one piece, in more than linear time, and refuses
+   deep ones. Long lists are regrouped into trees, and what exceeds a function's bounds becomes a function of its own.
+"""
+
+from __future__ import annotations
+
+import re
+import warnings
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
+from operator import itemgetter
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from txndb.encoding.generated import define
+from txndb.encoding.values import BoundedArray
+from txndb.errors import InternalError, sql_error
+from txndb.sql.binder.functions import source_namespace
+from txndb.sql.bridge import yield_point
+from txndb.sql.executor.sizes import BATCH_BYTES, value_bytes
+from txndb.sql.functions.arrays import array_of_arrays
+from txndb.sql.plan.expr import (
+    OUTER_PARAM,
+    And,
+    Bound,
+    Call,
+    Case,
+    Coalesce,
+    Col,
+    Const,
+    Each,
+    Extreme,
+    InList,
+    InSet,
+    IsDistinct,
+    IsTest,
+    Let,
+    MakeArray,
+    Not,
+    Operand,
+    Or,
+    Param,
+    Quantified,
+    Subscript,
+    walk,
+)
+from txndb.sql.types.core import BOOL, RECORD
+from txndb.sql.types.nested.records import record_class
+from txndb.sql.types.ordering import elements, group_key
+
+T = TypeVar("T")
+Row = tuple[Any, ...]
+Batch = Callable[[Sequence[Row], Sequence[Any], Any], list[Any]]
+BoundedBatch = Callable[[Sequence[Row], Sequence[Any], Any], tuple[list[Row], int]]
+warnings.filterwarnings("ignore", category=SyntaxWarning, module="<(expression|filter)>")
+"""`5 IS NULL` becomes `5 is None`, which Python has an opinion of."""
+_PLACEHOLDER = re.compile(r"\{(\d+)\}")
+FUNCTION_NODES: Final = 500
+"""Once a function has this many nodes, further subexpressions become functions of their own, unless they are small."""
+FUNCTION_DEPTH: Final = 24
+"""Python's parser takes 200 nested parentheses, and one node may open several."""
+SMALL_NODES: Final = 12
+LIST_ITEMS_MAX: Final = 64
+"""Longer lists of operands, values or CASE arms are regrouped."""
+_SIMPLE = re.compile(r"\w+(\[\d+\])?\Z")
+
+
+class Codegen:
+    """Source of expressions over one row layout (column id -> slot)."""
+
+    def __init__(
+        self, layout: Mapping[int, int], param_count: int, nonnull: frozenset[int] = frozenset()
+    ) -> None:
+        self.layout = layout
+        self.cell = "r[{}]"
+        """How a slot of a row `r` is read."""
+        self.param_count = param_count
+        self.nonnull = nonnull
+        self.namespace: dict[str, Any] = dict(source_namespace())
+        self.preamble: list[str] = []
+        self._params: dict[int, str] = {}
+        self._hoisted: dict[tuple[str | int, ...], list[tuple[Bound, str]]] = {}
+        """Casts computed once, by name and parameters: IN with thousands of parameters has as many of them."""
+        self._hoists = 0
+        self._operands: list[str] = []
+        """Locals of the `Let`s around."""
+        self._temps = 0
+        self._guards = 0
+        self.may_yield = True
+        """Whether the code may pause at yield points. A leaseholder's may not."""
+        self._nodes = 0
+        self._depth = 0
+        self._free: set[str] = set()
+        """The row and the operands that the source reads, which a function of its own must be given."""
+
+    # --- names
+
+    def bind(self, value: Any, stem: str = "k") -> str:
+        """A namespace name for a value."""
+        name = f"{stem}_{len(self.namespace)}"
+        self.namespace[name] = value
+        return name
+
+    def temp(self) -> str:
+        """A fresh local."""
+        self._temps += 1
+        return f"t{self._temps}"
+
+    def param(self, index: int) -> str:
+        """The local that holds a parameter."""
+        name = self._params.get(index)
+        if name is None:
+            slot = index if index < OUTER_PARAM else self.param_count + index - OUTER_PARAM
+            name = self._params[index] = f"p{slot}"
+            self.preamble.append(f"{name} = p[{slot}]")
+        return name
+
+    # --- values
+
+    def nullable(self, expr: Bound) -> bool:
+        """Whether the value can be NULL, as far as is known."""
+        match expr:
+            case Const():
+                return expr.value is None
+            case Col():
+                return expr.id not in self.nonnull
+            case IsTest() | IsDistinct() | MakeArray():
+                return False
+            case Call(never_null=True) | And() | Or() | Not():
+                return any(self.nullable(a) for a in expr.children())
+        return True
+
+    def value(self, expr: Bound) -> str:
+        """An expression giving the value."""
+        yield_point()
+        self._nodes += 1
+        match expr:
+            case Const():
+                return self._const(expr.value)
+            case Param():
+                return self.param(expr.index)
+            case Col():
+                slot = self.layout.get(expr.id)
+                if slot is None:
+                    raise InternalError(f"column {expr.name} ({expr.id}) is not in the input")
+                self._free.add("r")
+                return self.cell.format(slot)
+        if self._is_full(expr):
+            return self._separately(Codegen.value, expr)
+        self._depth += 1
+        source = self._call(expr) if isinstance(expr, Call) else _VALUES[type(expr)](self, expr)
+        self._depth -= 1
+        return source
+
+    def _is_full(self, expr: Bound) -> bool:
+        """Whether the function has no room left for the expression."""
+        if self._depth < FUNCTION_DEPTH and self._nodes < FUNCTION_NODES:
+            return False
+        return next(islice(walk(expr), SMALL_NODES, None), None) is not None
+
+    def _separately(self, make: Callable[[Codegen, Bound], str], expr: Bound) -> str:
+        """Compile the expression as a function of its own, and return the source of a call to it."""
+        part = Codegen(self.layout, self.param_count, self.nonnull)
+        part.cell, part.may_yield, part._guards = self.cell, self.may_yield, self._guards
+        part._operands, part._temps = self._operands[-1:], self._temps
+        source = make(part, expr)
+        if self.may_yield:
+            source = f"{part.bind(yield_point, 'f')}({1 + part._nodes // 32}) or {source}"
+        free = [name for name in ("r", *self._operands[-1:]) if name in part._free]
+        self._free.update(free)
+        name, arguments = self.temp(), ", ".join(free)
+        self.preamble.append(
+            f"{name} = {self.bind(part.function('p, ctx', f'lambda {arguments}: {source}'))}(p, ctx)"
+        )
+        return f"{name}({arguments})"
+
+    def items(self, exprs: Sequence[Bound]) -> str:
+        """The values as the inside of a tuple, list or set display."""
+        if len(exprs) <= LIST_ITEMS_MAX:
+            return "".join([f"{self.value(e)}, " for e in exprs])
+        if all(isinstance(e, Const) for e in exprs):
+            return f"*{self.bind([e.value for e in exprs if isinstance(e, Const)])}, "
+        if all(isinstance(e, Param) and e.index < OUTER_PARAM for e in exprs):
+            return f"*{self.bind(itemgetter(*[e.index for e in exprs if isinstance(e, Param)]))}(p), "
+        return "".join([f"*{self.value(_Tuple(RECORD, group))}, " for group in _groups(exprs)])
+
+    def _tuple(self, expr: _Tuple) -> str:
+        return f"({self.items(expr.items)})"
+
+    def _const(self, value: Any) -> str:
+        if value is None or value is True or value is False:
+            return repr(value)
+        if type(value) is int:
+            return repr(value) if value >= 0 else f"({value!r})"
+        return self.bind(value)
+
+    def _hoistable(self, expr: Bound) -> bool:
+        """A cast of a parameter: the same for all rows of a batch."""
+        return (
+            isinstance(expr, Call)
+            and expr.cast
+            and expr.volatility != "v"
+            and (cannot_fail(expr) or not (self._guards or _of_outer(expr)))
+            and all(isinstance(a, Param | Const) or self._hoistable(a) for a in expr.args)
+        )
+
+    def _later(self, make: Callable[[Bound], str], exprs: Sequence[Bound]) -> list[str]:
+        """The sources of several of which the first alone is surely evaluated."""
+        made = [make(exprs[0])]
+        self._guards += 1
+        made += [make(e) for e in exprs[1:]]
+        self._guards -= 1
+        return made
+
+    def _call(self, expr: Call) -> str:
+        if self._hoistable(expr):
+            indexes = (a.index if isinstance(a, Param) else -1 for a in expr.args)
+            alike = self._hoisted.setdefault((expr.name, *indexes), [])
+            for known, name in alike:
+                if known == expr:
+                    return name
+            source = self._plain_call(expr)
+            name = f"h{self._hoists}"
+            self._hoists += 1
+            alike.append((expr, name))
+            self.preamble.append(f"{name} = {source}")
+            return name
+        return self._plain_call(expr)
+
+    def _plain_call(self, expr: Call) -> str:
+        checks, body = self._parts(expr)
+        if not checks:
+            return body
+        return f"(None if {' or '.join(f'({c}) is None' for c in checks)} else {body})"
+
+    def _parts(self, expr: Call) -> tuple[list[str], str]:
+        """Null checks (expressions to compare with None) and the call over checked arguments."""
+        checks: list[str] = []
+        names: list[str] = []
+        template = expr.source
+        if template is None and not expr.strict:
+            return [], f"{self.bind(expr.fn, 'f')}({'ctx, ' if expr.needs else ''}{self.items(expr.args)})"
+        uses = [int(m) for m in _PLACEHOLDER.findall(template)] if template is not None else []
+        for i, arg in enumerate(expr.args):
+            source = self.value(arg)
+            name = source
+            if expr.strict and self.nullable(arg):
+                if _SIMPLE.match(source) and not source.startswith("r["):
+                    checks.append(source)
+                else:
+                    name = self.temp()
+                    checks.append(f"{name} := {source}")
+            elif uses.count(i) > 1 and not _SIMPLE.match(source):
+                name = self.temp()
+                checks.append(f"({name} := ({source}),)")
+            names.append(name)
+        if template is not None:
+            return checks, _PLACEHOLDER.sub(lambda m: names[int(m.group(1))], template)
+        if expr.needs is not None:
+            names.insert(0, "ctx")
+        return checks, f"{self.bind(expr.fn, 'f')}({', '.join(names)})"
+
+    def _and(self, expr: And) -> str:
+        return self._chain(expr, "False", "True")
+
+    def _or(self, expr: Or) -> str:
+        return self._chain(expr, "True", "False")
+
+    def _chain(self, expr: And | Or, stop: str, end: str) -> str:
+        args = _regrouped(expr)
+        if not self.nullable(expr):
+            word = " and " if stop == "False" else " or "
+            return "(" + word.join(self._later(self.value, args)) + ")"
+        names, tests = [], []
+        for value in self._later(self.value, args):
+            name = self.temp()
+            names.append(name)
+            tests.append(f"({name} := {value}) is {stop}")
+        nulls = " or ".join(f"{n} is None" for n in names)
+        return f"({stop} if {' or '.join(tests)} else None if {nulls} else {end})"
+
+    def _not(self, expr: Not) -> str:
+        if not self.nullable(expr.arg):
+            return f"(not {self.value(expr.arg)})"
+        name = self.temp()
+        return f"(None if ({name} := {self.value(expr.arg)}) is None else not {name})"
+
+    def _is_test(self, expr: IsTest) -> str:
+        # Values get names, for Python warns of `is` beside a literal, and beside what it folds into one.
+        word = "is not" if expr.negated else "is"
+        constant = {"NULL": "None", "UNKNOWN": "None", "TRUE": "True", "FALSE": "False"}[expr.test]
+        if expr.test == "NULL" and expr.arg.type.oid == RECORD.oid and isinstance(expr.arg, MakeArray):
+            tests = [f"({self.temp()} := {self.value(i)}) {word} None" for i in expr.arg.items]
+            return f"({' and '.join(tests) or 'True'})"
+        return f"(({self.temp()} := {self.value(expr.arg)}) {word} {constant})"
+
+    def _is_distinct(self, expr: IsDistinct) -> str:
+        left, right = self.temp(), self.temp()
+        raw = (_Raw(BOOL, left), _Raw(BOOL, right))
+        equal = msgspec.structs.replace(expr.equal, args=raw, strict=False)
+        a, b = expr.equal.args
+        word = "not " if expr.negated else ""
+        return (
+            f"({word}((({left} := {self.value(a)}) is None) is not (({right} := {self.value(b)}) is None) "
+            f"or ({left} is not None and {right} is not None and not {self._plain_call(equal)})))"
+        )
+
+    def _keyed(self, expr: Bound) -> str:
+        """The value as sets compare it: NaN equals itself."""
+        key = group_key(expr.type)
+        return self.value(expr) if key is None else f"{self.bind(key, 'key')}({self.value(expr)})"
+
+    def _keyed_items(self, expr: InList) -> str:
+        key, items = group_key(expr.arg.type), f"({self.items(expr.items)})"
+        return items if key is None else f"tuple(map({self.bind(key, 'key')}, {items}))"
+
+    def _set_of(self, expr: InList) -> tuple[str, str]:
+        """Names of the set of non-NULL items and of whether an item is NULL."""
+        if all(isinstance(i, Const) for i in expr.items):
+            values = [i.value for i in expr.items if isinstance(i, Const)]
+            key = group_key(expr.arg.type)
+            members = frozenset(v if key is None else key(v) for v in values if v is not None)
+            return self.bind(members, "s"), repr(any(v is None for v in values))
+        name = self.temp()
+        self.preamble.append(f"{name} = set({self._keyed_items(expr)})")
+        self.preamble.append(f"{name}_null = None in {name}")
+        self.preamble.append(f"{name}.discard(None)")
+        return name, f"{name}_null"
+
+    def _row_free(self, expr: InList) -> bool:
+        return all(isinstance(i, Const | Param) or self._hoistable(i) for i in expr.items)
+
+    def _in_list(self, expr: InList) -> str:
+        name = self.temp()
+        if not self._row_free(expr):
+            return f"{self.bind(_in_values, 'f')}({self._keyed(expr.arg)}, {self._keyed_items(expr)})"
+        members, has_null = self._set_of(expr)
+        return (
+            f"(None if ({name} := {self._keyed(expr.arg)}) is None else True if {name} in {members} "
+            f"else None if {has_null} else False)"
+        )
+
+    def _in_set(self, expr: InSet) -> str:
+        return f"{self.value(expr.members)}.test({self.value(expr.arg)})"
+
+    def _case(self, expr: Case) -> str:
+        if len(expr.whens) > LIST_ITEMS_MAX:
+            return self.value(_case_in_groups(expr))
+        # one chain without parentheses in each other: Python's parser takes some 200 of those
+        self._guards += 1
+        source = f"({self.value(expr.otherwise)})"
+        for condition, result in reversed(expr.whens):
+            source = f"({self.value(result)}) if {self.truth(condition)} else {source}"
+        self._guards -= 1
+        return f"({source})"
+
+    def _let(self, expr: Let) -> str:
+        name = self.temp()
+        value = self.value(expr.value)
+        self._operands.append(name)
+        body = self.value(expr.body)
+        self._operands.pop()
+        return f"({body} if ({name} := {value},) else None)"
+
+    def _each(self, expr: Each) -> str:
+        value = self.value(expr.value)
+        self._operands.append(self.temp())
+        body = self.value(expr.body)
+        return f"{self.bind(_tested, 'f')}({value}, lambda {self._operands.pop()}: {body})"
+
+    def _operand(self, expr: Operand) -> str:
+        self._free.add(self._operands[-1])
+        return self._operands[-1]
+
+    def _coalesce(self, expr: Coalesce) -> str:
+        *values, source = self._later(self.value, _regrouped(expr))
+        for value in reversed(values):
+            name = self.temp()
+            source = f"{name} if ({name} := {value}) is not None else {source}"
+        return f"({source})"
+
+    def _extreme(self, expr: Extreme) -> str:
+        items = self.items(expr.args)
+        return f"{self.bind(_extreme, 'f')}(({items}), {expr.greatest!r}, {self.bind(expr.less, 'f')})"
+
+    def _quantified(self, expr: Quantified) -> str:
+        return (
+            f"{self.bind(_quantified, 'f')}({self.value(expr.left)}, {self.value(expr.array)}, "
+            f"{self.bind(expr.compare, 'f')}, {expr.all!r})"
+        )
+
+    def _make_array(self, expr: MakeArray) -> str:
+        items = self.items(expr.items)
+        if expr.type.kind != "record":
+            nested = any(i.type.category == "A" for i in expr.items)
+            return f"{self.bind(array_of_arrays, 'f')}([{items}])" if nested else f"[{items}]"
+        return f"{self.bind(record_class(tuple(i.type for i in expr.items), expr.names), 'f')}([{items}])"
+
+    def _subscript(self, expr: Subscript) -> str:
+        return (
+            f"{self.bind(_subscript, 'f')}({self.value(expr.base)}, {self.value(expr.index)}, {expr.origin})"
+        )
+
+    # --- conditions
+
+    def truth(self, expr: Bound) -> str:
+        """An expression that is truthy exactly when `expr` is TRUE."""
+        if self._is_full(expr):
+            return self._separately(Codegen.truth, expr)
+        self._depth += 1
+        match expr:
+            case And() | Or():
+                word = " and " if isinstance(expr, And) else " or "
+                source = f"({word.join(self._later(self.truth, _regrouped(expr)))})"
+            case Not():
+                source = self.falsity(expr.arg)
+            case Call(strict=True) if not self._hoistable(expr):
+                checks, body = self._parts(expr)
+                source = "(" + " and ".join([*(f"({c}) is not None" for c in checks), body]) + ")"
+            case InList() if self._row_free(expr):
+                source = f"({self._keyed(expr.arg)} in {self._set_of(expr)[0]})"
+            case _:
+                source = self.value(expr)
+        self._depth -= 1
+        return source
+
+    def falsity(self, expr: Bound) -> str:
+        """An expression that is truthy exactly when `expr` is FALSE."""
+        if self._is_full(expr):
+            return self._separately(Codegen.falsity, expr)
+        self._depth += 1
+        match expr:
+            case And() | Or():
+                word = " or " if isinstance(expr, And) else " and "
+                source = f"({word.join(self._later(self.falsity, _regrouped(expr)))})"
+            case Not():
+                source = self.truth(expr.arg)
+            case Call(strict=True, type=type_) if type_.oid == BOOL.oid and not self._hoistable(expr):
+                checks, body = self._parts(expr)
+                tests = [f"({c}) is not None" for c in checks]
+                source = "(" + " and ".join([*tests, f"({body}) is False"]) + ")"
+            case _:
+                source = f"({self.value(expr)} is False)"
+        self._depth -= 1
+        return source
+
+    def condition(self, conditions: Sequence[Bound]) -> str:
+        """All of them TRUE."""
+        return " and ".join(self.truth(c) for c in _regrouped(And(BOOL, tuple(conditions)))) or "True"
+
+    # --- functions
+
+    def function(self, arguments: str, body: str, statements: Sequence[str] = ()) -> Any:
+        """Compile `def f(arguments): preamble; statements; return body`."""
+        lines = [
+            f"def f({arguments}):",
+            *(f"    {line}" for line in (*self.preamble, *statements)),
+            f"    return {body}",
+        ]
+        yield_point(len(body) // 8)
+        try:
+            return define("\n".join(lines), self.namespace, "f")
+        except (SyntaxError, MemoryError, RecursionError):
+            raise sql_error("54001", "expression is too complex", detail="It is nested too deeply.") from None
+
+
+def cannot_fail(cast: Call) -> bool:
+    """Whether a cast has a value for every argument: then it may be computed before it is known to be needed."""
+    source, target = cast.args[0].type, cast.type
+    if cast.name.startswith("relabel"):
+        return True
+    if source.oid not in (20, 21, 23) or target.oid not in (20, 21, 23, 700, 701, 1700) or target.typmod >= 0:
+        return False
+    return target.kind in ("decimal", "float") or target.length >= source.length
+
+
+def _of_outer(expr: Bound) -> bool:
+    return any(isinstance(node, Param) and node.index >= OUTER_PARAM for node in walk(expr))
+
+
+def _groups(items: Sequence[T]) -> list[tuple[T, ...]]:
+    """Cut a long list into at most LIST_ITEMS_MAX groups, which may be long themselves."""
+    size = LIST_ITEMS_MAX
+    while size * LIST_ITEMS_MAX < len(items):
+        size *= LIST_ITEMS_MAX
+    return [tuple(items[at : at + size]) for at in range(0, len(items), size)]
+
+
+def _regrouped(expr: And | Or | Coalesce) -> Sequence[Bound]:
+    """Return a short list of arguments that mean the same: these operations are associative."""
+    if len(expr.args) <= LIST_ITEMS_MAX:
+        return expr.args
+    return [expr.with_children(group) if len(group) > 1 else group[0] for group in _groups(expr.args)]
+
+
+def _case_in_groups(expr: Case) -> Bound:
+    """Rewrite a long CASE as the COALESCE of short ones. Results are wrapped in tuples, for they may be NULL."""
+    no_arm = Const(RECORD, None)
+    arms = [(condition, _Tuple(RECORD, (result,))) for condition, result in expr.whens]
+    cases = [
+        Case(RECORD, tuple(arms[at : at + LIST_ITEMS_MAX]), no_arm)
+        for at in range(0, len(arms), LIST_ITEMS_MAX)
+    ]
+    chosen = Coalesce(RECORD, (*cases, _Tuple(RECORD, (expr.otherwise,))))
+    return Call(expr.type, "case", (chosen,), itemgetter(0), "{0}[0]", strict=False)
+
+
+class _Tuple(Bound, frozen=True):
+    """A Python tuple of values."""
+
+    items: tuple[Bound, ...]
+
+    def children(self) -> tuple[Bound, ...]:
+        return self.items
+
+
+class _Raw(Bound, frozen=True):
+    """A local of the generated function."""
+
+    name: str
+
+
+def _raw(_: Codegen, expr: Any) -> str:
+    name: str = expr.name
+    return name
+
+
+_VALUES: dict[type, Callable[[Codegen, Any], str]] = {
+    And: Codegen._and,
+    Or: Codegen._or,
+    Not: Codegen._not,
+    IsTest: Codegen._is_test,
+    IsDistinct: Codegen._is_distinct,
+    InList: Codegen._in_list,
+    InSet: Codegen._in_set,
+    Case: Codegen._case,
+    Let: Codegen._let,
+    Each: Codegen._each,
+    Operand: Codegen._operand,
+    Coalesce: Codegen._coalesce,
+    Extreme: Codegen._extreme,
+    Quantified: Codegen._quantified,
+    MakeArray: Codegen._make_array,
+    Subscript: Codegen._subscript,
+    _Raw: _raw,
+    _Tuple: Codegen._tuple,
+}
+
+
+# --- run-time helpers of the generated code
+
+
+def _tested(array: list[Any] | None, test: Callable[[Any], Any]) -> list[Any] | None:
+    for item in elements(array or []):
+        test(item)
+    return array
+
+
+def _in_values(value: Any, items: tuple[Any, ...]) -> bool | None:
+    if value is None:
+        return None
+    if any(item is not None and item == value for item in items):
+        return True
+    return None if any(item is None for item in items) else False
+
+
+def _extreme(values: tuple[Any, ...], greatest: bool, less: Callable[[Any, Any], Any]) -> Any:
+    best = None
+    for value in values:
+        if value is None:
+            continue
+        if best is None or (less(best, value) if greatest else less(value, best)):
+            best = value
+    return best
+
+
+def _quantified(left: Any, array: Any, compare: Callable[[Any, Any], Any], every: bool) -> bool | None:
+    if array is None:
+        return None
+    if not array:
+        return every
+    if left is None:
+        return None
+    unknown = False
+    for item in elements(array) if isinstance(array[0], list) else array:
+        if item is None:
+            unknown = True
+            continue
+        result = compare(left, item)
+        if result is None:
+            unknown = True
+        elif bool(result) is not every:
+            return not every
+    return None if unknown else every
+
+
+def _subscript(base: Any, index: int | None, origin: int) -> Any:
+    if base is None or index is None:
+        return None
+    if type(base) is BoundedArray:
+        origin = base.lower[0]
+    if not origin <= index < origin + len(base):
+        return None
+    found = base[index - origin]
+    return None if type(found) is list else found  # one subscript names no element of several dimensions
+
+
+# --- ready-made kinds of functions
+
+
+def batch_filter(gen: Codegen, conditions: Sequence[Bound]) -> Batch:
+    """`(rows, p, ctx) -> rows that pass`."""
+    body = f"[r for r in rows if {gen.condition(conditions)}]"
+    made: Batch = gen.function("rows, p, ctx", body)
+    return made
+
+
+def batch_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()) -> Batch:
+    """`(rows, p, ctx) -> tuples`, of the rows that pass if there are conditions."""
+    items = gen.items(exprs)
+    tail = f" if {gen.condition(conditions)}" if conditions else ""
+    made: Batch = gen.function("rows, p, ctx", f"[({items}) for r in rows{tail}]")
+    return made
+
+
+def may_widen(expr: Bound) -> bool:
+    """Whether the expression makes a new value that may be of any size."""
+    if isinstance(expr, Call) and expr.source == "{0}":
+        return may_widen(expr.args[0])
+    return not isinstance(expr, Col | Const | Param) and expr.type.length < 0 and expr.type.kind != "decimal"
+
+
+def bounded_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()) -> BoundedBatch:
+    """Like `batch_project`, but it stops at BATCH_BYTES of new values, and also returns how many rows it has read."""
+    sizes = [
+        f"len(row[{at}] or '')" if e.type.kind in ("str", "bytes") else f"{gen.bind(value_bytes)}(row[{at}])"
+        for at, e in enumerate(exprs)
+        if may_widen(e)
+    ]
+    statements = [
+        "made, size = [], 0",
+        "for count, r in enumerate(rows, 1):",
+        f"    if {gen.condition(conditions)}:",
+        f"        made.append(row := ({gen.items(exprs)}))",
+        *(f"        size += {size}" for size in sizes),
+        f"        if size >= {BATCH_BYTES}: return made, count",
+    ]
+    made: BoundedBatch = gen.function("rows, p, ctx", "made, len(rows)", statements)
+    return made
+
+
+def batch_value(gen: Codegen, expr: Bound) -> Batch:
+    """`(rows, p, ctx) -> values`."""
+    made: Batch = gen.function("rows, p, ctx", f"[{gen.value(expr)} for r in rows]")
+    return made
+
+
+def row_tuple(gen: Codegen, exprs: Sequence[Bound]) -> Callable[[Row, Sequence[Any], Any], Row]:
+    """`(r, p, ctx) -> tuple`."""
+    made: Callable[[Row, Sequence[Any], Any], Row] = gen.function("r, p, ctx", f"({gen.items(exprs)})")
+    return made
+
+
+def row_list(gen: Codegen, rows: Sequence[Sequence[Bound]]) -> Batch:
+    """`(_, p, ctx) -> rows`, of expressions without columns."""
+    made: Batch = gen.function("r, p, ctx", f"[{gen.items([_Tuple(RECORD, tuple(row)) for row in rows])}]")
+    return made
+
+
+def row_condition(gen: Codegen, conditions: Sequence[Bound]) -> Callable[[Row, Sequence[Any], Any], bool]:
+    """`(r, p, ctx) -> truthy when all are TRUE`."""
+    made: Callable[[Row, Sequence[Any], Any], bool] = gen.function("r, p, ctx", gen.condition(conditions))
+    return made

@@ -1,0 +1,190 @@
+"""What follows from changed rows, at the end of a statement and of a transaction.
+
+A statement's writers tell its context what they changed. When the statement has written everything, each change is
+looked at in turn: unique constraints that are DEFERRABLE, the actions of foreign keys to the table, then its own keys.
+Actions change rows themselves, which adds to the queue. What is deferred waits in the transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from functools import partial
+from itertools import groupby
+
+from txndb.encoding.keys import prefix_end
+from txndb.errors import SqlError
+from txndb.sql.binder.fk_relations import keyed_columns, tested_columns
+from txndb.sql.bridge import bridged
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import parents_of, reshaper
+from txndb.sql.executor.context import Changed, ExecContext
+from txndb.sql.executor.deferred import Waiting
+from txndb.sql.executor.exclusion import Exclusion
+from txndb.sql.executor.foreign_keys import check_children, reference_of, references_to
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
+from txndb.sql.executor.triggers import fire_deferred
+from txndb.sql.executor.writer import in_turns, txn_of, unique_violation
+from txndb.txn.api import Lock
+
+
+async def settle(x: ExecContext) -> None:
+    """The end of a statement: all that follows from what it changed."""
+    queue = x.changed
+    if queue is None:
+        return
+    done = 0
+    while done < len(queue):  # which grows
+        await _follow(queue[done], x)
+        done += 1
+    x.changed = None
+    after, x.work.triggers = x.work.triggers, None
+    if after is not None and (after.rows or after.statements):
+        x = x.with_view(txn_of(x))  # also those that are not volatile see what the statement has done
+        await x.env.routines.entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
+
+
+async def _follow(changed: Changed, x: ExecContext) -> None:
+    table, old, new, below = changed
+    codec = table_codec(x.catalog, table)
+    if new and not table.strategy:
+        for index in codec.secondary:
+            if index.index.deferral or index.index.operators:
+                await _check_unique(codec, index, old, new, x)
+    if old and table.referenced_by and (not new or _is_assigned(keyed_columns(table), old, new)):
+        for reference in references_to(x.catalog, table):
+            await bridged(reference.parents_changed(old, new, x))  # SET DEFAULT may call nextval()
+    if (
+        old
+        and table.referenced_above
+        and table.parent_ids != (below,)
+        and (not new or _is_assigned(keyed_columns(table), old, new))
+    ):
+        (parent,) = parents_of(x.catalog, table)
+        reshape = reshaper(table, parent)
+        await _follow(Changed(parent, list(map(reshape, old)), list(map(reshape, new)), below), x)
+    if new and table.foreign_keys and not table.strategy:
+        await _check_own(codec, old, new, x)
+
+
+def _is_assigned(columns: Collection[int], old: Rows, new: Rows) -> bool:
+    """Whether something was assigned to one of these columns."""
+    return any(was[p] is not now[p] for was, now in zip(old, new, strict=True) for p in columns)
+
+
+async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> None:
+    """The table's own foreign keys, those at once that are not deferred."""
+    at_once = []
+    table = codec.table
+    for desc in sorted(table.foreign_keys, key=lambda desc: desc.id):
+        if old and not _is_assigned(tested_columns(table, desc), old, new):
+            continue
+        reference = reference_of(x.catalog, table, desc)
+        if x.deferred.is_deferred(reference.desc.id, reference.desc.deferral):
+            keys = tuple(codec.key_of(row) for row in new)
+            x.deferred.waiting.append(Waiting(reference.desc.id, codec.table.id, keys))
+        else:
+            at_once.append(reference)
+    if not at_once:
+        return
+    try:
+        await check_children(at_once, old, new, x)
+    except SqlError as error:
+        if error.code != "23503":
+            raise
+        await check_children(at_once, *_as_they_are_now(codec, old, new, x), x)
+
+
+def _as_they_are_now(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> tuple[Rows, Rows]:
+    """`old` and `new` after the later changes of the statement: a cascade or a trigger may have mended a row."""
+    rows = {codec.key_of(row): (at, row) for at, row in enumerate(new)}
+    queue = x.changed or []
+    later = queue[next((at + 1 for at, change in enumerate(queue) if change.new is new), len(queue)) :]
+    for change in later:
+        if change.table.id == codec.table.id:
+            gone = [rows.pop(codec.key_of(row), None) for row in change.old]
+            rows.update(
+                (codec.key_of(row), (was[0], row)) for was, row in zip(gone, change.new, strict=False) if was
+            )
+    left = sorted(rows.values(), key=lambda one: one[0])
+    return [old[at] for at, _ in left] if old else [], [row for _, row in left]
+
+
+async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Rows, x: ExecContext) -> None:
+    """A DEFERRABLE unique constraint: 23505 where two rows have one key when it is tested. Or an EXCLUDE."""
+    if old:
+        new = [
+            after
+            for before, after in zip(old, new, strict=True)
+            if any(before[p] is not after[p] for p in tested_columns(codec.table, index.index))
+        ]
+    if x.deferred.is_deferred(index.id, index.index.deferral):
+        keys = tuple(codec.key_of(row) for row in new)
+        x.deferred.waiting.append(Waiting(index.id, codec.table.id, keys))
+        return
+    if index.index.operators:
+        await Exclusion(codec, index).check(new, x)
+        return
+    txn = txn_of(x)
+    async for piece in in_turns(len(new)):
+        for i in piece:
+            if index.nulls_distinct and None in [new[i][p] for p in index.columns]:
+                continue
+            start = index.unique_key(new[i])
+            count = 0
+            async for batch in txn.scan(start, prefix_end(start), lock=Lock.SHARED, limit=2):
+                count += len(batch)
+            if count > 1:
+                raise unique_violation(codec, index.index, new[i])
+
+
+# --- the end of a transaction
+
+
+async def settle_deferred(x: ExecContext, constraints: Sequence[int] | None = None) -> None:
+    """Test what waits: all of it at the end of the transaction, or what these constraints have kept waiting."""
+    deferred = x.deferred
+    due: list[Waiting] = []
+    before, deferred.waiting = deferred.waiting, []
+    for one in before:
+        wanted = constraints is None or one.constraint_id in constraints
+        (due if wanted else deferred.waiting).append(one)
+    for triggers, some in groupby(due, key=lambda one: one.firing is not None):
+        if triggers:
+            firings = [one.firing for one in some]
+            await x.env.routines.entered(
+                x, partial(fire_deferred, x, firings), {one.table.id for one in firings}
+            )
+        else:
+            await _test_all(some, x)
+
+
+async def _test_all(due: Iterable[Waiting], x: ExecContext) -> None:
+    deferred = x.deferred
+    modes = deferred.of_all, deferred.said
+    deferred.of_all, deferred.said = False, {}
+    try:
+        for one in due:
+            await _test(one, x)
+    finally:
+        deferred.of_all, deferred.said = modes
+
+
+async def _test(one: Waiting, x: ExecContext) -> None:
+    table = x.catalog.by_id(one.table_id)
+    if not isinstance(table, TableDesc):
+        return
+    codec = table_codec(x.catalog, table)
+    for index in codec.secondary:
+        if index.id == one.constraint_id:
+            found = await txn_of(x).get(one.rows, Lock.SHARED)
+            rows = [codec.decode(value) for value in found if value is not None]
+            await _check_unique(codec, index, [], rows, x)
+    for desc in table.foreign_keys:
+        if desc.id == one.constraint_id:
+            reference = reference_of(x.catalog, table, desc)
+            if one.gone:
+                gone = dict(zip(reference.key.unique_keys(one.gone), one.gone, strict=True))
+                await reference.check_gone(gone, x)
+            else:
+                await reference.check_rows(one.rows, x)

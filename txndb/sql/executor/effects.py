@@ -1,0 +1,107 @@
+"""Makes side effects happen once for each row, and only for rows that are consumed.
+
+Operators evaluate an expression for a whole batch. That is wrong for `WHERE pg_try_advisory_lock(id) LIMIT 1`, which
+must stop at the first lock, and for `SELECT currval('s') FROM (SELECT nextval('s') FROM t) q`, which must alternate.
+Such an operator gets its input one row at a time. Batches stay whole where every row is consumed and no other effect
+can tell, as for the serial column of an INSERT.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.sql.binder.calls import has_side_effects
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.memory import ResidentRows
+from txndb.sql.executor.operators.base import Operator, Rows, Singly
+from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
+from txndb.sql.plan.expr import Bound
+from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, Physical, Plan
+
+
+class Effects:
+    """Tracks side effects while the operators of one plan are built, inputs first."""
+
+    def __init__(self, plan: Plan | None = None) -> None:
+        self.possible = plan is not None and (plan.has_effects or plan.may_write)
+        self.count = 0
+        """The number of operators with side effects that were built so far."""
+        self._always = plan is not None and plan.may_write
+        self._on_demand = plan is not None and (plan.kind == "SELECT" or plan.may_write)
+        """Whether the consumer of the operator that is being built may stop early, or observe its effects."""
+
+    def below(self, build: Callable[[], Operator], *, on_demand: bool) -> Operator:
+        """Build the input of an operator that may stop early, as LIMIT does, or never does, as a sort."""
+        before, self._on_demand = self._on_demand, on_demand or self._always
+        built = build()
+        self._on_demand = before
+        return built
+
+    def note(self, exprs: Iterable[Bound]) -> bool:
+        """Count an operator if its expressions have side effects. Returns whether it must go row by row for them."""
+        found = self.possible and has_side_effects(exprs)
+        self.count += found
+        return found and self._on_demand
+
+    def input_of(self, exprs: Iterable[Bound], build: Callable[[], Operator]) -> Operator:
+        """Build the input of an operator that evaluates `exprs` for each row."""
+        outside = self.count
+        singly = self.note(exprs)
+        inside = self.count
+        observed = self._on_demand or inside > outside
+        built = self.below(build, on_demand=observed)
+        return Singly(built) if singly or (observed and self.count > inside) else built
+
+
+def with_effects_above(node: Physical) -> Physical:
+    """Move an inner join's conditions with side effects to a filter above it, which can stop between two matches."""
+    if not isinstance(node, HashJoin | LookupJoin | LoopJoin) or node.kind != "INNER":
+        return node
+    moved = tuple(one for one in node.conditions if has_side_effects([one]))
+    if not moved:
+        return node
+    join = replace(node, conditions=tuple(one for one in node.conditions if not has_side_effects([one])))
+    return FilterRows(layout=node.layout, width=node.width, input=join, conditions=moved)
+
+
+async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+    """Join small batches into ones of the usual size."""
+    rows: Rows = []
+    size = 0
+    async for batch in batches:
+        rows += batch
+        size += rows_bytes(batch)
+        if len(rows) >= PAUSE_ROWS or size >= BATCH_BYTES:
+            yield rows
+            rows, size = [], 0
+    if rows:
+        yield rows
+
+
+class SharedOnDemand(Operator):
+    """A CTE with side effects. Its rows are made as far as its most advanced reader has come."""
+
+    __slots__ = ("input", "number")
+
+    def __init__(self, input_: Operator, number: int) -> None:
+        self.input = input_
+        self.number = number
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        made: list[Any] = x.shared.setdefault(self.number, [])
+        if not made:
+            resident = ResidentRows(x.holding().budget, "a CTE with side effects")
+            made += (self.input.batches(x), resident)  # the batches follow them
+        at = 2
+        while True:
+            if at == len(made):
+                if (batch := await anext(made[0], None)) is None:
+                    return
+                x.hold(len(batch))
+                made.append(batch)
+                await made[1].add(batch, x.give_way)
+            yield made[at]
+            at += 1

@@ -1,0 +1,122 @@
+"""EXCLUDE constraints at work.
+
+The index is an ordinary one. Rows can conflict only where its leading columns WITH = are equal: that span is read under
+a shared lock, so that of two writers one sees the other's row. Ranges WITH && are compared with their neighbours alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, cast
+
+from txndb.encoding.keys import prefix_end
+from txndb.errors import SqlError, sql_error
+from txndb.sql import functions as builtin
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.table import IndexCodec, TableCodec, column_type
+from txndb.sql.executor.writer import txn_of, value_text
+from txndb.sql.types import sort_key
+from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType
+from txndb.sql.types.ordering import group_key
+from txndb.txn.api import Lock, Txn
+
+Entry = tuple[bool, Row]
+"""Whether it is to be tested, and its values."""
+
+
+class Exclusion:
+    """One constraint."""
+
+    def __init__(self, codec: TableCodec, index: IndexCodec) -> None:
+        self._codec, self._index = codec, index
+        operators = index.index.operators
+        kinds = [column_type(codec.table.column_at(position)) for position in index.columns]
+        self._tests = [comparison(*pair) for pair in zip(operators, kinds, strict=True)]
+        self._depth = next((at for at, one in enumerate(operators) if one != "="), len(operators))
+        self._prefix = index.encoder(self._depth)
+        swept = [at for at, one in enumerate(operators) if one == "&&" and kinds[at].oid in RANGE_ELEMENTS]
+        self._swept = (swept[0], cast(Callable[[Any], Any], sort_key(kinds[swept[0]]))) if swept else None
+
+    def _span(self, row: Row) -> bytes | None:
+        """The prefix of the entries that it may conflict with, if any."""
+        values = [row[position] for position in self._index.columns]
+        if None in values or not self._index.holds(row):
+            return None
+        return self._prefix(self._index.normalize(values[: self._depth]))
+
+    async def _entries(self, prefix: bytes, txn: Txn) -> list[tuple[bytes, Row]]:
+        pages, count = txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED), len(self._tests)
+        found = [(key, self._index.decode(value)[:count]) async for page in pages for key, value in page]
+        return [pair for pair in found if None not in pair[1]]
+
+    def _conflict(self, one: Row, other: Row) -> bool:
+        return all(test(a, b) for test, a, b in zip(self._tests, one, other, strict=False))
+
+    async def refuses(self, row: Row, txn: Txn) -> bool:
+        """Whether a row that is not written yet would conflict."""
+        prefix, own = self._span(row), self._index.entry_values(row)
+        return prefix is not None and any(
+            self._conflict(own, other) for _, other in await self._entries(prefix, txn)
+        )
+
+    async def check(self, rows: Rows, x: ExecContext) -> None:
+        """23P01 if one of these rows, which were written, conflicts with another."""
+        spans: dict[bytes, set[bytes]] = {}
+        for row in rows:
+            await x.give_way(1)
+            if (prefix := self._span(row)) is not None:
+                spans.setdefault(prefix, set()).add(self._index.full_key(row))
+        for prefix, keys in spans.items():
+            await self._sweep([(key in keys, one) for key, one in await self._entries(prefix, txn_of(x))], x)
+
+    async def check_table(self, batches: Iterable[Rows], x: ExecContext) -> None:
+        """The same for all rows of a table, whose index may not be readable yet."""
+        spans: dict[bytes, list[Entry]] = {}
+        for rows in batches:
+            await x.give_way(len(rows))
+            for row in rows:
+                if (prefix := self._span(row)) is not None:
+                    spans.setdefault(prefix, []).append((True, self._index.entry_values(row)))
+        for entries in spans.values():
+            await self._sweep(entries, x)
+
+    async def _sweep(self, entries: list[Entry], x: ExecContext) -> None:
+        if self._swept:
+            at, order = self._swept
+            entries.sort(key=lambda entry: order(entry[1][at]))
+        earlier: dict[bool, Rows] = {False: [], True: []}
+        for new, one in entries:
+            for kind in (True, False) if new else (True,):
+                await x.give_way(1 + len(earlier[kind]))
+                if self._swept:  # what ends before this one begins meets no later one
+                    earlier[kind] = [other for other in earlier[kind] if self._tests[at](one[at], other[at])]
+                for other in earlier[kind]:
+                    if self._conflict(one, other):
+                        raise self._violation(*((one, other) if new else (other, one)))
+            earlier[new].append(one)
+
+    def _violation(self, *pair: Row) -> SqlError:
+        table, index = self._codec.table, self._index.index
+        names = ", ".join(table.column_at(position).name for position in index.columns)
+        new, old = (", ".join(map(partial(value_text, self._codec), index.columns, one)) for one in pair)
+        return sql_error(
+            "23P01",
+            f'conflicting key value violates exclusion constraint "{index.name}"',
+            detail=f"Key ({names})=({new}) conflicts with existing key ({names})=({old}).",
+            table=table.name,
+            constraint=index.name,
+        ).showing(table, index.columns)
+
+
+def comparison(operator: str, type_: SqlType) -> Callable[[Any, Any], Any]:
+    """An operator between two values of a type; 42809 unless its sides may be swapped."""
+    if operator in ("=", "<>"):
+        form = group_key(type_) or (lambda value: value)
+        return lambda a, b: (form(a) == form(b)) == (operator == "=")
+    found = builtin.resolve_operator(operator, type_, type_)
+    if operator not in ("&&", "-|-") or found.result.oid != BOOL.oid:
+        raise sql_error("42809", f"operator {operator} cannot be used in an exclusion constraint")
+    return found.fn

@@ -1,0 +1,253 @@
+"""A plan made ready to run, any number of times and by any session: what the plan cache holds.
+
+A query's operators end in rows of exactly the output columns. `run` gives the affected or returned row count and the
+rows; `stream` gives a query's rows in batches (portals with a row limit).
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import nullcontext
+from functools import partial
+from typing import Any, Final, TypeVar, cast
+
+from txndb.errors import InternalError
+from txndb.sql.bridge import bridged, is_bridged, steps_taken
+from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.build import Builder
+from txndb.sql.executor.codegen import FUNCTION_NODES, Row
+from txndb.sql.executor.constraint_queue import settle
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.dml import Delete, DmlResult, Insert, Update
+from txndb.sql.executor.effects import Effects, rebatched
+from txndb.sql.executor.modifying_cte import run_together
+from txndb.sql.executor.operators.base import Limit, Operator, Rows
+from txndb.sql.executor.partitioning.batches import FamilyChange, FamilyInsert
+from txndb.sql.executor.partitioning.singly import FamilyChangeSingly, FamilyInsertSingly
+from txndb.sql.executor.rowbyrow import ChangeRowByRow, InsertRowByRow
+from txndb.sql.executor.statement_snapshot import watching
+from txndb.sql.optimizer.catalog_lookups import scans_of_one
+from txndb.sql.plan.expr import Col, Const
+from txndb.sql.plan.physical import (
+    ConstantRows,
+    DeletePlan,
+    DistinctRows,
+    FilterRows,
+    HashAggregate,
+    IndexScan,
+    InsertPlan,
+    LimitRows,
+    OutputColumn,
+    Physical,
+    Plan,
+    ProjectRows,
+    SortRows,
+    UpdatePlan,
+)
+
+T = TypeVar("T")
+
+_Change = Insert | Update | Delete | ChangeRowByRow | FamilyChange | FamilyChangeSingly
+SHORT_ROWS: Final = 10
+"""A result of this many rows is held whole, however wide they are."""
+
+
+class Executable:
+    """A compiled plan."""
+
+    __slots__ = (
+        "calls",
+        "changes",
+        "infos",
+        "kind",
+        "locks",
+        "may_be_long",
+        "may_wait",
+        "operator",
+        "outer_count",
+        "output",
+        "param_types",
+        "plan",
+        "read_only",
+        "shares_rows",
+        "uses",
+        "uses_more",
+    )
+
+    def __init__(self, catalog: Catalog, plan: Plan, uses: frozenset[Use] = frozenset()) -> None:
+        self.plan = plan
+        self.uses = uses
+        """What was looked up in the catalogue for it."""
+        self.uses_more = any(any(scans_of_one(root)) for root in (plan.root, *(r for _, r in plan.changes)))
+        """Whether it asks the system catalogue for an object that only its parameters name."""
+        self.kind = plan.kind
+        self.infos: Any = None
+        """The session's description of the output, made at first use."""
+        self.output: tuple[OutputColumn, ...] | None = plan.output
+        self.param_types: tuple[Any, ...] = plan.param_types
+        self.outer_count = plan.outer_count
+        self.locks = plan.locks
+        self.read_only = plan.kind == "SELECT" and not plan.locks and not plan.may_write
+        self.calls = plan.calls
+        self.may_be_long = self.read_only and _may_be_long(plan.root)
+        """Whether a query may have more rows than one wants to have in memory."""
+        builder = Builder(catalog, len(plan.param_types))
+        builder.effects = Effects(plan)
+        steps_before = steps_taken()
+        root = plan.root
+        change = _row_by_row if plan.calls else _change
+        self.operator: Operator | _Change
+        if isinstance(root, Physical):
+            self.operator = builder.root(_compact(root, plan))
+        else:
+            self.operator = change(builder, root)
+        self.changes = [(number, change(builder, one)) for number, one in plan.changes]
+        self.shares_rows = builder.shares_rows
+        self.may_wait = plan.has_effects or steps_taken() - steps_before > FUNCTION_NODES
+        """Whether it must run bridged: it calls a function that waits, or is large enough to have yield points."""
+
+    def parameters(self, values: Sequence[Any]) -> Sequence[Any]:
+        """The run-time parameter vector: the given values and room for outer columns."""
+        return [*values, *([None] * self.outer_count)] if self.outer_count else values
+
+    async def run(self, x: ExecContext) -> tuple[int, Rows]:
+        """All of it: (rows affected or returned, rows for the client)."""
+        if self.may_wait and not is_bridged():
+            return await bridged(self.run(x))
+        try:
+            if self.calls:
+                made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
+            elif self.changes:
+                made = await run_together(x, self.changes, self._run)
+            else:
+                made = await self._run(x)
+        except BaseException:
+            x.release_shared()  # The traceback keeps the context, which must not keep the rows of CTEs.
+            raise
+        if x.changed is not None:
+            await settle(x)
+        return made
+
+    async def enter(self, x: ExecContext, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a part of it, so that it can call users' functions, and does not see what is written meanwhile."""
+        if not self.calls:
+            return await (bridged(work()) if self.may_wait else work())
+        view = x.view
+        try:
+            with nullcontext(view) if self.read_only else watching(x) as x.view:
+                return cast(T, await x.env.routines.entered(x, work, self.plan.relations))
+        finally:
+            x.view = view
+
+    async def _in_order(self, x: ExecContext) -> tuple[int, Rows]:
+        """The changes in WITH that something reads come first, the others last, as in PostgreSQL."""
+        for number, change in self.changes[: self.plan.changes_read]:
+            x.working[number] = (await change.run(x)).rows or []
+        made = await self._run(x)
+        for number, change in self.changes[self.plan.changes_read :]:
+            x.working[number] = (await change.run(x)).rows or []
+        return made
+
+    async def first(self, x: ExecContext, count: int) -> tuple[int, Rows]:
+        """`run`, but that a query stops after so many rows."""
+        if not isinstance(self.operator, Operator):
+            return await self.run(x)
+        if self.changes or not (self.may_be_long or self.calls):
+            rows = (await self.run(x))[1][:count]
+        else:
+            rows = await self.enter(x, partial(Limit(self.operator, lambda *_: (count, 0)).collect, x))
+        return len(rows), rows
+
+    async def _run(self, x: ExecContext) -> tuple[int, Rows]:
+        operator = self.operator
+        if isinstance(operator, Operator):
+            rows = await operator.collect(x)
+            return len(rows), rows
+        result: DmlResult = await operator.run(x)
+        return result.count, result.rows if result.rows is not None else []
+
+    def stream(self, x: ExecContext, *, to_the_end: bool = False) -> AsyncIterator[list[Row]]:
+        """A query's rows in batches. With `to_the_end` the caller takes all of them, so rows that are made one at a
+        time for their side effects are put into batches again."""
+        if not isinstance(self.operator, Operator):
+            raise InternalError("only a query can be streamed")
+        if self.changes or self.plan.may_write:
+            return self._whole(x)
+        batches = self.operator.batches(x)
+        if self.shares_rows:
+            batches = _releasing_shared(x, batches)
+        if to_the_end and self.plan.has_effects:
+            batches = rebatched(batches)
+        return self._entering(x, batches) if self.calls or self.may_wait else batches
+
+    async def _entering(self, x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+        async def more() -> Rows | None:
+            return await anext(batches, None)
+
+        while True:
+            batch = await (
+                x.env.routines.entered(x, more, self.plan.relations) if self.calls else bridged(more())
+            )
+            if batch is None:
+                return
+            yield batch
+
+    async def _whole(self, x: ExecContext) -> AsyncIterator[list[Row]]:
+        _, rows = await self.run(x)
+        yield rows
+
+
+async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+    """Drop the rows of CTEs when a stream ends, also if a traceback keeps the context."""
+    try:
+        async for batch in batches:
+            yield batch
+    finally:
+        x.release_shared()
+
+
+def _row_by_row(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> _Change:
+    if root.family is not None:
+        return (
+            FamilyInsertSingly(builder, root)
+            if isinstance(root, InsertPlan)
+            else FamilyChangeSingly(builder, root)
+        )
+    return InsertRowByRow(builder, root) if isinstance(root, InsertPlan) else ChangeRowByRow(builder, root)
+
+
+def _change(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> _Change:
+    if root.family is not None:
+        return FamilyInsert(builder, root) if isinstance(root, InsertPlan) else FamilyChange(builder, root)
+    match root:
+        case InsertPlan():
+            return Insert(builder, root)
+        case UpdatePlan():
+            return Update(builder, root)
+    return Delete(builder, root)
+
+
+def _may_be_long(node: Any) -> bool:
+    """By the plan's form: looks at keys, aggregates of everything and short lists are not."""
+    match node:
+        case ProjectRows() | FilterRows() | SortRows() | DistinctRows():
+            return _may_be_long(node.input)
+        case IndexScan():
+            return not node.point
+        case HashAggregate():
+            return bool(node.keys)
+        case LimitRows(limit=Const(value=int(count))) if count <= SHORT_ROWS:
+            return False
+    return not isinstance(node, ConstantRows)
+
+
+def _compact(root: Physical, plan: Plan) -> Physical:
+    """The root with rows of exactly the output columns."""
+    count = len(plan.output or ())
+    if plan.procedure is not None or (plan.slots == tuple(range(count)) and root.width == count):
+        return root
+    by_slot: dict[int, int] = {slot: column for column, slot in root.layout.items()}
+    assert plan.output is not None
+    exprs = tuple(Col(c.type, by_slot[s], c.name) for c, s in zip(plan.output, plan.slots, strict=True))
+    return ProjectRows(layout={}, width=count, nonnull=root.nonnull, rows=root.rows, input=root, exprs=exprs)

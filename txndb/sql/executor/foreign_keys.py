@@ -1,0 +1,535 @@
+"""Foreign keys at work.
+
+A transaction that adds a child locks the *tie* of the parent's key shared (`lockitems.tie_of`), and then looks without
+a lock whether the parent is there: the parent may change, but it cannot go. A missing parent is a read like any other
+at SERIALIZABLE (rule K8), so its key is locked and read again. A transaction that deletes a parent, or changes its key,
+locks the tie exclusively, and then looks for children: through an index whose first columns are the foreign key's, or
+in the whole table. The span looked through stays as it was found.
+
+Invariants:
+1. Values are compared as keys are: both sides are encoded as the parent's index encodes them.
+2. Whatever an action changes goes through `RowWriter`, so that it has its own consequences.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Any, Final, cast
+
+import msgspec
+
+from txndb.encoding.keys import keys_encoder, prefix_end
+from txndb.errors import InternalError, SqlError, sql_error
+from txndb.ranges.lockitems import tie_of
+from txndb.sql import types
+from txndb.sql.binder.scope import Statement
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ForeignKeyDesc, SchemaDesc, TableDesc
+from txndb.sql.catalog.inheritance import children_of, reshaper
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.executor.build import Builder
+from txndb.sql.executor.codegen import Codegen, Row
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.deferred import Waiting
+from txndb.sql.executor.dml import Update
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.partitioning.referenced import stored_key
+from txndb.sql.executor.partitioning.singly import FamilyChangeSingly
+from txndb.sql.executor.rowbyrow import ChangeRowByRow
+from txndb.sql.executor.scan_spec import make_program
+from txndb.sql.executor.table import IndexCodec, TableCodec, column_type, table_codec
+from txndb.sql.executor.writer import RowWriter, in_turns, txn_of, value_text
+from txndb.sql.optimizer.planner import plan_statement
+from txndb.sql.parse import ast
+from txndb.sql.plan.expr import Col, InList, Param
+from txndb.sql.plan.physical import DeletePlan, UpdatePlan
+from txndb.sql.types.builtin import DEFINITIONS
+from txndb.sql.types.core import BOOL
+from txndb.sql.types.ordering import key_form
+from txndb.txn.api import Lock, Txn
+
+KEYS_AT_ONCE: Final = 2048
+FILTERED_KEYS_MAX: Final = 1024
+Filter = Callable[[Sequence[Any], Any], bytes]
+Setter = Update | ChangeRowByRow | FamilyChangeSingly
+Gone = dict[bytes, Row]
+"""Keys that no row has any more, with the rows that had them."""
+
+
+class Reference:
+    """One foreign key, ready for use. `child` refers, `parent` is referred to."""
+
+    def __init__(self, catalog: Catalog, child: TableDesc, parent: TableDesc, desc: ForeignKeyDesc) -> None:
+        index = parent.referenced_index(desc.referenced)
+        if index is None:
+            raise InternalError(f"foreign key {desc.name} has lost the index that it refers to")
+        self.desc = desc
+        self.child = table_codec(catalog, child)
+        self.parent = table_codec(catalog, parent)
+        self.key: IndexCodec = self.parent.index_codec(index.id)
+        partner = dict(zip(desc.referenced, desc.columns, strict=True))
+        self.columns = tuple(partner[p] for p in self.key.columns)
+        """The child's columns in the order of the key."""
+        self._partner = {ours: theirs for theirs, ours in partner.items()}
+        self._convert = [
+            _conversion(
+                column_type(child.column_at(ours)).with_typmod(-1),
+                column_type(parent.column_at(theirs)).with_typmod(-1),
+            )
+            for ours, theirs in zip(self.columns, self.key.columns, strict=True)
+        ]
+        self._alike = not any(self._convert)
+        pads = [p in self.child.pads or padded for p, padded in zip(self.columns, self.key.pads, strict=True)]
+        self._encode = keys_encoder(
+            self.key.kinds,
+            self.key.descending,
+            self.key.prefix,
+            positions=self.columns if self._alike else range(len(self.columns)),
+            padded=pads,
+            forms=self.key.forms,
+        )
+        ours = [_equality(self.child, p) for p in self.columns]
+        theirs = [_equality(self.parent, p) for p in self.key.columns]
+        self._same_equality = ours == theirs
+        """Whether the child's columns take just those values to be equal that the parent's do."""
+        findable = all(own == other or not other for own, other in zip(ours, theirs, strict=True))
+        self._path, self._depth = self._best_path() if self._alike and findable else (None, 0)
+        self._setters: dict[tuple[str, ...], Setter] = {}
+        self._filters: dict[int, Filter | None] = {}
+        """What finds rows of the child by the first column of the foreign key, by the number of values."""
+
+    def _best_path(self) -> tuple[IndexCodec | None, int]:
+        """The child's index to find rows by their foreign key, and how many of its columns are given."""
+        best: tuple[IndexCodec | None, int] = (None, 0)
+        for index in (self.child.primary, *self.child.secondary):
+            if index.where >= 0 or not index.index.valid:
+                continue
+            depth = 0
+            while depth < len(index.columns) and index.columns[depth] in self.columns:
+                depth += 1
+            if depth > best[1]:
+                best = (index, depth)
+        return best
+
+    # --- keys
+
+    def keys_of(self, rows: Rows) -> list[bytes]:
+        """The parent's keys that rows of the child name, none of them NULL."""
+        if self._alike:
+            return self._encode(rows)
+        converted = [
+            tuple(
+                row[p] if convert is None else convert(row[p])
+                for p, convert in zip(self.columns, self._convert, strict=True)
+            )
+            for row in rows
+        ]
+        return self._encode(converted)
+
+    def place_of(self, key: bytes, row: Row, catalog: Catalog, *, of_child: bool) -> bytes:
+        """Where the row of a key is looked for. A partitioned parent has the ties itself, but not the rows."""
+        table = self.parent.table
+        if not table.strategy:
+            return key
+        values = {}
+        for ours, theirs, convert in zip(self.columns, self.key.columns, self._convert, strict=True):
+            value = row[ours if of_child else theirs]
+            if of_child and ours in self.child.pads:
+                value = value.rstrip(" ")
+            values[table.column_at(theirs).name] = convert(value) if of_child and convert else value
+        return stored_key(catalog, table, values) or key
+
+    def refers(self, row: Row) -> bool:
+        """Whether a row of the child refers to any; 23503 for MATCH FULL with a part of the key."""
+        nulls = [row[p] is None for p in self.columns]
+        if True not in nulls:
+            return True
+        if self.desc.match == "f" and False in nulls:
+            raise self._violation("MATCH FULL does not allow mixing of null and nonnull key values.")
+        return False
+
+    # --- errors
+
+    def _violation(self, detail: str) -> SqlError:
+        table = self.child.table
+        return sql_error(
+            "23503",
+            f'insert or update on table "{table.name}" violates foreign key constraint "{self.desc.name}"',
+            detail=detail,
+            schema="public",
+            table=table.name,
+            constraint=self.desc.name,
+        )
+
+    def missing(self, row: Row) -> SqlError:
+        """The error of a row of the child whose parent does not exist."""
+        names, values = _named(self.child, self.desc.columns, row)
+        return self._violation(
+            f'Key ({names})=({values}) is not present in table "{self.parent.table.name}".'
+        ).showing(self.child.table, self.desc.columns)
+
+    def _referenced(self, row: Row) -> SqlError:
+        names, values = _named(self.parent, self.desc.referenced, row)
+        child, parent = self.child.table.name, self.parent.table.name
+        return sql_error(
+            "23503",
+            f'update or delete on table "{parent}" violates foreign key constraint "{self.desc.name}" '
+            f'on table "{child}"',
+            detail=f'Key ({names})=({values}) is still referenced from table "{child}".',
+            schema="public",
+            table=child,
+            constraint=self.desc.name,
+        ).showing(self.parent.table, self.desc.referenced)
+
+    # --- the child's side
+
+    async def check_rows(self, keys: Sequence[bytes], x: ExecContext) -> None:
+        """23503 for a row of the child, by its primary key, that refers to none. As it is now, if it is there."""
+        txn = txn_of(x)
+        for first in range(0, len(keys), KEYS_AT_ONCE):
+            found = await txn.get(keys[first : first + KEYS_AT_ONCE], Lock.SHARED)
+            await check_children((self,), [], [self.child.decode(v) for v in found if v is not None], x)
+
+    # --- the parent's side
+
+    async def parents_changed(self, old: Rows, new: Rows, x: ExecContext) -> None:
+        """Rows of the parent were deleted, or changed one by one to `new`: do what the foreign key says."""
+        gone: Gone = {}
+        successor: dict[bytes, Row] = {}
+        columns = self.key.columns
+        async for piece in in_turns(len(old)):
+            whole = [i for i in piece if None not in [old[i][p] for p in columns]]
+            if new:
+                whole = [i for i in whole if any(old[i][p] is not new[i][p] for p in columns)]
+            for i, key in zip(whole, self.key.unique_keys([old[i] for i in whole]), strict=True):
+                if new:
+                    if self._keeps_key(old[i], new[i], key):
+                        continue
+                    successor[key] = new[i]
+                gone[key] = old[i]
+        if not gone:
+            return
+        ties = [tie_of(key) for key in gone]
+        await txn_of(x).lock(ties)
+        for tie in ties:  # so that whoever locks it next looks no earlier, whatever the clocks say (T5)
+            txn_of(x).delete(tie)
+        action = self.desc.on_update if new else self.desc.on_delete
+        if action == "a" and x.deferred.is_deferred(self.desc.id, self.desc.deferral):
+            x.deferred.waiting.append(
+                Waiting(self.desc.id, self.child.table.id, (), tuple(gone.values()), self.parent.table.id)
+            )
+        elif action in "ar":
+            await self.check_gone(gone, x, restrict=action == "r")
+        elif action == "c" and not new:
+            delete = (
+                (await self._begun((), (), x)).change
+                if self.child.table.triggers or self.child.table.strategy
+                else RowWriter(self.child).delete
+            )
+            async for rows in self._children(gone, x, Lock.EXCLUSIVE):
+                await delete(rows, x)
+        elif action == "c":
+            await self._follow(gone, successor, x)
+        else:
+            await self._set(gone, x, "NULL" if action == "n" else "DEFAULT", deleted=not new)
+
+    def _keeps_key(self, old: Row, new: Row, key: bytes) -> bool:
+        """Whether a changed parent has its key yet, and spelled as before: 'Bob' for a CITEXT 'bob' is passed on."""
+        columns = self.key.columns
+        if None in [new[p] for p in columns] or self.key.unique_key(new) != key:
+            return False
+        return all(
+            value_text(self.parent, p, old[p]) == value_text(self.parent, p, new[p])
+            for p in columns
+            if old[p] is not new[p]
+        )
+
+    async def check_gone(self, gone: Gone, x: ExecContext, *, restrict: bool = False) -> None:
+        """23503 if a row refers to one of the keys, unless another row has taken it."""
+        if not restrict:
+            places = [self.place_of(key, row, x.catalog, of_child=False) for key, row in gone.items()]
+            found = await txn_of(x).get(places, Lock.SHARED)
+            gone = {key: row for (key, row), value in zip(gone.items(), found, strict=True) if value is None}
+        if not gone:
+            return
+        async for rows in self._children(gone, x, Lock.SHARED, one=True):
+            raise self._referenced(gone[self.keys_of(rows[:1])[0]])
+
+    async def _children(
+        self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool = False
+    ) -> AsyncIterator[Rows]:
+        """The rows that refer to these keys. `one`: one is enough."""
+        if self.child.table.strategy:
+            if rows := await self._in_partitions(gone, x, lock, one=one):
+                yield rows
+            return
+        txn, index = txn_of(x), self._path
+        if index is None:
+            start, end = self.child.primary.start, self.child.primary.end
+            found: Rows = []
+            async for batch in txn.scan(start, end, lock=Lock.SHARED, program=self._program(gone, x)):
+                found += self._that_refer([self.child.decode(value) for _, value in batch], gone)
+                if found and one:
+                    break
+            if found:
+                yield await self._locked(found, x, lock)
+            return
+        encode, columns = index.encoder(self._depth), index.columns[: self._depth]
+        prefixes = [
+            encode(index.normalize([row[self._partner[p]] for p in columns])) for row in gone.values()
+        ]
+        if index.unique and self._depth == len(index.columns):
+            for first in range(0, len(prefixes), KEYS_AT_ONCE):
+                values = await txn.get(prefixes[first : first + KEYS_AT_ONCE], lock)
+                rows = await self._rows(index, [v for v in values if v is not None], x, lock)
+                if rows := self._that_refer(rows, gone):
+                    yield rows
+            return
+        limit = 1 if one and self._same_equality and self._depth == len(self.columns) else 0
+        for prefix in dict.fromkeys(prefixes):
+            found = []
+            async for batch in txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED, limit=limit):
+                rows = await self._rows(index, [value for _, value in batch], x, lock)
+                found += self._that_refer(rows, gone)
+            if found:
+                yield await self._locked(found, x, lock)
+
+    async def _locked(self, rows: Rows, x: ExecContext, lock: Lock) -> Rows:
+        """Lock the rows that an action is about to change: the search has only locked its span shared (rule K2)."""
+        if lock is Lock.EXCLUSIVE:
+            async for piece in in_turns(len(rows)):
+                await txn_of(x).lock([self.child.key_of(rows[i]) for i in piece])
+        return rows
+
+    async def _in_partitions(self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool) -> Rows:
+        """`_children` as wide rows (`family.members`). All are read before any is changed, for it may move."""
+        table, found = self.child.table, []
+        for part in children_of(x.catalog, table):
+            desc = next(key for key in part.foreign_keys if key.parent_id == self.desc.id)
+            reshape = reshaper(part, table)
+            async for rows in reference_of(x.catalog, part, desc)._children(gone, x, lock, one=one):
+                found += [reshape(row) + (row[-2:] if part.strategy else (part.id, row)) for row in rows]
+                if one:
+                    return found
+        return found
+
+    def _program(self, gone: Gone, x: ExecContext) -> bytes:
+        """A filter for where the rows are, when all are read: those with one of the first column's values."""
+        position = self.columns[0]
+        type_ = self.child.types[position]
+        is_plain = not _equality(self.child, position) and not _equality(self.parent, self._partner[position])
+        if not self._alike or type_ is None or not is_plain or len(gone) > FILTERED_KEYS_MAX:
+            return b""
+        values = list({row[self._partner[position]] for row in gone.values()})
+        count = 1 << (len(values) - 1).bit_length()
+        if count not in self._filters:
+            items = tuple(Param(type_, at) for at in range(count))
+            wanted = InList(BOOL, Col(type_, position), items)
+            self._filters[count] = make_program(
+                self.child, self.child.primary, {position: position}, (wanted,), Codegen({}, count)
+            )
+        program = self._filters[count]
+        return b"" if program is None else program(values + values[-1:] * (count - len(values)), x.env)
+
+    async def _rows(self, index: IndexCodec, values: list[bytes], x: ExecContext, lock: Lock) -> Rows:
+        """The child's rows of entries of one of its indexes."""
+        if not index.primary and values:
+            key_of = self.child.primary_key_of_values
+            entries = map(index.decode, values)
+            keys = [key_of([entry[slot] for slot in index.pk_slots]) for entry in entries]
+            values = [value for value in await txn_of(x).get(keys, lock) if value is not None]
+        return [self.child.decode(value) for value in values]
+
+    def _that_refer(self, rows: Rows, gone: Gone) -> Rows:
+        rows = [row for row in rows if None not in [row[p] for p in self.columns]]
+        return [row for row, key in zip(rows, self.keys_of(rows), strict=True) if key in gone]
+
+    # --- actions
+
+    async def _follow(self, gone: Gone, successor: dict[bytes, Row], x: ExecContext) -> None:
+        """ON UPDATE CASCADE."""
+        values = tuple(ast.Param(index=at) for at in range(1, len(self.columns) + 1))
+        names = tuple(self.child.table.column_at(p).name for p in self.columns)
+        setter = await self._begun(names, values, x)
+        async for rows in self._children(gone, x, Lock.EXCLUSIVE):
+            groups: dict[bytes, Rows] = {}
+            for row, key in zip(rows, self.keys_of(rows), strict=True):
+                groups.setdefault(key, []).append(row)
+            for key, group in groups.items():
+                new = successor[key]
+                given = x.with_params([new[p] for p in self.key.columns])
+                if isinstance(setter, Update) or await self._are_unchanged(group, x):
+                    await setter.change(group, given)
+                    continue
+                async for again in self._children({key: gone[key]}, x, Lock.EXCLUSIVE):
+                    await setter.change(again, given)
+
+    async def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
+        """Whether rows of the child are still as they were read: a trigger of an earlier one may have written."""
+        keys, values = [], []
+        for row in rows:
+            codec, own = self.child, row
+            if codec.table.strategy:
+                codec, own = table_codec(x.catalog, cast(TableDesc, x.catalog.by_id(row[-2]))), row[-1]
+            keys.append(codec.key_of(own))
+            values.append((codec, codec.encode(own)))
+        found = await txn_of(x).get(keys, Lock.EXCLUSIVE)
+        return all(
+            now is not None and codec.encode(codec.decode(now)) == value
+            for now, (codec, value) in zip(found, values, strict=True)
+        )
+
+    async def _set(self, gone: Gone, x: ExecContext, what: str, *, deleted: bool) -> None:
+        """SET NULL and SET DEFAULT."""
+        columns = self.desc.delete_columns if deleted and self.desc.delete_columns else self.desc.columns
+        names = tuple(self.child.table.column_at(p).name for p in columns)
+        value: ast.Expr = ast.Default() if what == "DEFAULT" else ast.Literal("null", None)
+        setter = await self._begun(names, (value,) * len(names), x)
+        async for rows in self._children(gone, x, Lock.EXCLUSIVE):
+            await setter.change(rows, x)
+        if what == "DEFAULT":  # which may be the very key that went
+            await self.check_gone(gone, x)
+
+    async def _begun(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> Setter:
+        """`_setter`, whose statement triggers fire even if no row refers."""
+        setter = self._setter(names, values, x)
+        if self.child.table.triggers:
+            await setter.change([], x)
+        return setter
+
+    def _setter(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> Setter:
+        """An UPDATE of the child that sets these columns, or without any a DELETE, to be given the rows."""
+        known = (*(type(value).__name__ for value in values), *names)
+        made = self._setters.get(known)
+        if made is None:
+            table, session = self.child.table, cast(CatalogContext, x.env.session)
+            schema = x.catalog.by_id(table.schema_id)
+            assert isinstance(schema, SchemaDesc)
+            node = ast.Update(
+                table=ast.Name((schema.name, table.name), only=not table.strategy),
+                alias=None,
+                assignments=tuple(
+                    ast.Assignment((name,), value) for name, value in zip(names, values, strict=True)
+                ),
+            )
+            given = [t for t in map(self.parent.types.__getitem__, self.key.columns) if t is not None]
+            # No right and no policy stands in a key's way.
+            owner = msgspec.structs.replace(session.info, role_id=table.owner_id)
+            statement = Statement(x.catalog, owner, session.virtual, list(given), x.env)
+            statement.demands.authority, statement.demands.kept_uses = (
+                statement.demands.user.of(ROOT_ROLE_ID),
+                (),
+            )
+            plan = plan_statement(statement, node if names else ast.Delete(node.table, None))
+            builder, root = Builder(x.catalog, len(plan.param_types)), plan.root
+            assert isinstance(root, UpdatePlan | DeletePlan)
+            if root.family is not None:
+                made = FamilyChangeSingly(builder, root)
+            elif isinstance(root, UpdatePlan) and not plan.calls:
+                made = Update(builder, root)
+            else:
+                made = ChangeRowByRow(builder, root)
+            self._setters[known] = made
+        return made
+
+
+def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
+    """Whether equal values of the types have one form: all integers do, all texts, and INET and CIDR."""
+    same_kind = child.kind == parent.kind and child.category == parent.category
+    plain = child.oid not in DEFINITIONS and parent.oid not in DEFINITIONS  # unlike MONEY and CITEXT
+    return child.oid == parent.oid or (
+        same_kind and (child.category == "I" or (plain and child.category in "NS"))
+    )
+
+
+def _equality(codec: TableCodec, position: int) -> int:
+    """The oid of a column's type if its keys ignore differences, such as trailing spaces or case. Otherwise 0."""
+    type_ = cast(types.SqlType, codec.types[position])
+    return type_.oid if position in codec.pads or key_form(type_) else 0
+
+
+def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Any], Any] | None:
+    """From the child's values to the parent's, where they are not the same."""
+    if are_alike(child, parent):
+        return None
+    found = types.find_cast(child, parent, "implicit")
+    return None if found is None else found.fn
+
+
+def _named(codec: TableCodec, positions: Sequence[int], row: Row) -> tuple[str, str]:
+    names = ", ".join(codec.table.column_at(p).name for p in positions)
+    return names, ", ".join(value_text(codec, p, row[p]) for p in positions)
+
+
+def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Reference:
+    """A table's foreign key, made once per catalogue version."""
+    found = catalog.derived.get(("reference", desc.id))
+    if not isinstance(found, Reference):
+        parent = catalog.by_id(desc.table_id)
+        assert isinstance(parent, TableDesc)
+        found = catalog.derived["reference", desc.id] = Reference(catalog, child, parent, desc)
+    return found
+
+
+def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
+    """The foreign keys to a table, in the order in which they act."""
+    found: list[Reference] = []
+    for child_id in table.referenced_by:
+        child = catalog.by_id(child_id)
+        assert isinstance(child, TableDesc)
+        keys = [desc for desc in child.foreign_keys if desc.table_id == table.id and not desc.parent_id]
+        found += [reference_of(catalog, child, desc) for desc in keys]
+    return sorted(found, key=lambda reference: reference.desc.id)
+
+
+async def _tied(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
+    """What is at the parents' keys, which stay there as long as the transaction lasts."""
+    await txn.get([tie_of(key) for key in keys], Lock.SHARED)
+    now = txn.glance()
+    found = await now.get(places)
+    if now.timestamp is not None:
+        txn.follow(now.timestamp)
+    missing = [place for place, value in zip(places, found, strict=True) if value is None]
+    if not missing or txn.patient:
+        return found
+    again = dict(zip(missing, await _read_missing(missing, txn), strict=True))
+    return [again.get(place, value) for place, value in zip(places, found, strict=True)]
+
+
+async def _read_missing(places: list[bytes], txn: Txn) -> list[bytes | None]:
+    """A transaction may catch the error, and has then learned that these parents are absent (rule K8)."""
+    return await txn.get(places, Lock.SHARED)
+
+
+async def check_children(
+    references: Sequence[Reference], old: Rows, new: Rows, x: ExecContext, *, catalog: Catalog | None = None
+) -> None:
+    """23503 for the first of some new rows that refers to none. `old`: what they were; a key that has not changed was
+    tested before. `catalog`: that of DDL, which locks the parents themselves."""
+    wanted: dict[bytes, tuple[int, int, Row]] = {}
+    for number, reference in enumerate(references):
+        async for piece in in_turns(len(new)):
+            columns = reference.columns
+            rows = [
+                (i, new[i])
+                for i in piece
+                if (not old or any(old[i][p] is not new[i][p] for p in columns)) and reference.refers(new[i])
+            ]
+            keys = reference.keys_of([row for _, row in rows])
+            for (i, row), key in zip(rows, keys, strict=True):
+                if key not in wanted or wanted[key][:2] > (i, number):
+                    wanted[key] = i, number, row
+    if not wanted:
+        return
+    keys, txn = list(wanted), txn_of(x)
+    places = keys
+    if any(reference.parent.table.strategy for reference in references):
+        places = [
+            references[at].place_of(key, row, catalog or x.catalog, of_child=True)
+            for key, (_, at, row) in wanted.items()
+        ]
+    found = await (txn.get(places, Lock.SHARED) if catalog else _tied(keys, places, txn))
+    missing = [place for place, value in zip(wanted.values(), found, strict=True) if value is None]
+    if missing:
+        _, number, row = min(missing, key=lambda place: place[:2])
+        raise references[number].missing(row)

@@ -1,0 +1,262 @@
+"""The budget of memory for rows that statements hold, and the temporary files that take what is beyond it.
+
+Sorts, joins, aggregates and DISTINCT count the rows they keep, roughly, in a `Hold`. Where a statement or the whole
+node holds more than its budget they go on in a scratch file, which ends with them.
+
+Values are pickled: nobody but this process ever reads the file.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from sys import getsizeof
+from typing import Any, Final, Protocol
+
+from txndb.errors import sql_error
+from txndb.limits import NodeLimits
+from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
+
+SPILL_BYTES_MIN: Final = 1024 * 1024
+"""Who holds less keeps it, whatever others hold: a file for each few rows would help nobody."""
+PARTITIONS: Final = 32
+PART_ROWS: Final = 1024
+"""Rows that are written and read at once: a millisecond or two."""
+RESIDENT_BUDGETS: Final = 4
+"""Rows that cannot be written out may take this many times the statement's budget."""
+WIDE_BYTES: Final = 128
+
+Ref = tuple[int, int]
+"""Where something lies in a scratch file: (offset, bytes)."""
+
+
+class Scratch(Protocol):
+    """A file of this process that is gone when it is closed, or with the process."""
+
+    async def write(self, data: bytes) -> int:
+        """Append; the offset where it begins. Raises `DiskFullError`."""
+
+    async def read(self, offset: int, size: int) -> bytes:
+        """What was written there."""
+
+    def close(self) -> None:
+        """Give the room back."""
+
+
+class MemoryScratch:
+    """A `Scratch` that is none: for nodes without a disk of their own, in tests and in the simulator."""
+
+    def __init__(self) -> None:
+        self._parts: dict[int, bytes] = {}
+        self._end = 0
+
+    async def write(self, data: bytes) -> int:
+        at = self._end
+        self._parts[at] = data
+        self._end += len(data)
+        return at
+
+    async def read(self, offset: int, size: int) -> bytes:
+        return self._parts[offset]
+
+    def close(self) -> None:
+        self._parts.clear()
+
+
+class Budget:
+    """A node's."""
+
+    def __init__(
+        self, limits: NodeLimits | None = None, open_scratch: Callable[[], Scratch] = MemoryScratch
+    ) -> None:
+        limits = limits if limits is not None else NodeLimits()
+        self.statement_bytes = limits.statement_memory_bytes
+        self.node_bytes = limits.query_memory_bytes
+        self.open_scratch = open_scratch
+        self.bytes = 0
+        """What all statements hold."""
+
+
+class Usage:
+    """What one statement holds, in all its operators."""
+
+    __slots__ = ("budget", "bytes")
+
+    def __init__(self, budget: Budget) -> None:
+        self.budget = budget
+        self.bytes = 0
+
+
+class Hold:
+    """What one operator holds, from its first row to its end."""
+
+    __slots__ = ("_scratch", "_usage", "bytes")
+
+    def __init__(self, usage: Usage) -> None:
+        self._usage = usage
+        self._scratch: Scratch | None = None
+        self.bytes = 0
+
+    @property
+    def budget(self) -> Budget:
+        """The node's budget."""
+        return self._usage.budget
+
+    def add(self, size: int) -> bool:
+        """Count so many bytes more; whether it is time to write some of them out."""
+        usage = self._usage
+        budget = usage.budget
+        self.bytes += size
+        usage.bytes += size
+        budget.bytes += size
+        return self.bytes >= SPILL_BYTES_MIN and (
+            usage.bytes > budget.statement_bytes or budget.bytes > budget.node_bytes
+        )
+
+    def clear(self) -> None:
+        """It was written out, or is not needed any more."""
+        self._usage.bytes -= self.bytes
+        self._usage.budget.bytes -= self.bytes
+        self.bytes = 0
+
+    async def write(self, rows: Any) -> Ref:
+        """Put something into the operator's scratch file."""
+        if self._scratch is None:
+            self._scratch = self._usage.budget.open_scratch()
+        data = pickle.dumps(rows, 5)
+        return await self._scratch.write(data), len(data)
+
+    async def read(self, ref: Ref) -> Any:
+        """What `write` put there."""
+        assert self._scratch is not None
+        return pickle.loads(await self._scratch.read(*ref))
+
+    def __enter__(self) -> Hold:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.clear()
+        if self._scratch is not None:
+            self._scratch.close()
+            self._scratch = None
+
+
+class RowStore:
+    """Rows that are read any number of times, in order, like PostgreSQL's tuplestore. Those beyond the budget are in
+    the scratch file."""
+
+    __slots__ = ("_hold", "refs", "rows")
+
+    def __init__(self, hold: Hold) -> None:
+        self._hold = hold
+        self.rows: list[Any] = []
+        """The first rows, which stay in memory."""
+        self.refs: list[Ref] = []
+
+    async def fill(self, batches: AsyncIterator[list[Any]], count: Callable[[int], None]) -> None:
+        """Store all rows. `count` is told the length of each batch."""
+        full = False
+        unwritten: list[Any] = []
+        size = 0
+        async for batch in batches:
+            count(len(batch))
+            if not full:
+                self.rows += batch
+                full = self._hold.add(rows_bytes(batch))
+                continue
+            unwritten += batch
+            size += rows_bytes(batch)
+            if size >= BATCH_BYTES or len(unwritten) >= PART_ROWS:
+                self.refs.append(await self._hold.write(unwritten))
+                unwritten, size = [], 0
+        if unwritten:
+            self.refs.append(await self._hold.write(unwritten))
+
+    async def batches(self, most: int) -> AsyncIterator[list[Any]]:
+        """All rows. Those in memory come `most` at a time."""
+        for at in range(0, len(self.rows), most):
+            yield self.rows[at : at + most]
+        for ref in self.refs:
+            yield await self._hold.read(ref)
+
+
+class StatementRowStore(RowStore):
+    """A store that no operator owns. It is released when the statement's context drops it."""
+
+    __slots__ = ()
+
+    def release(self) -> None:
+        """Give the memory and the file back."""
+        self.rows = []
+        self._hold.__exit__()
+
+    __del__ = release
+
+
+class ResidentRows:
+    """Bounds the rows that an operator must have in memory all at once.
+
+    The usual estimate counts a value once for each row that shares it, which must not fail a statement. So once the
+    estimate exceeds the bound, the wide values are counted exactly. The number of rows bounds the narrow ones.
+    """
+
+    __slots__ = ("_bytes", "_estimate", "_limit", "_pending", "_seen", "_what")
+
+    def __init__(self, budget: Budget, what: str) -> None:
+        self._limit = RESIDENT_BUDGETS * budget.statement_bytes
+        self._what = what
+        self._estimate = self._bytes = 0
+        self._pending: list[list[Any]] = []
+        self._seen: set[int] = set()
+
+    async def add(self, rows: list[Any], give_way: Callable[[int], Awaitable[None]]) -> None:
+        """Count more rows, and raise 53200 if they are too large."""
+        self._estimate += rows_bytes(rows)
+        self._pending.append(rows)
+        while self._estimate > self._limit and self._pending:
+            self._count(batch := self._pending.pop())
+            if self._bytes > self._limit:
+                raise sql_error(
+                    "53200",
+                    f"out of memory: {self._what} takes more than {self._limit} bytes",
+                    hint="Use fewer or narrower rows, or start the node with a higher --limit statement_memory_bytes.",
+                )
+            await give_way(len(batch))
+
+    def _count(self, values: Iterable[Any]) -> None:
+        for value in values:
+            if (size := getsizeof(value)) >= WIDE_BYTES:
+                if id(value) in self._seen:
+                    continue
+                self._seen.add(id(value))
+                self._bytes += size
+            if isinstance(value, tuple | list | dict):
+                self._count(value.values() if isinstance(value, dict) else value)
+
+
+class Partitions:
+    """Rows divided by the hashes of their keys into parts that are small enough to be worked on one by one."""
+
+    def __init__(self, hold: Hold, level: int = 0) -> None:
+        self._hold = hold
+        self._level = level
+        self._open: list[list[Any]] = [[] for _ in range(PARTITIONS)]
+        self._bytes = [0] * PARTITIONS
+        self.refs: list[list[Ref]] = [[] for _ in range(PARTITIONS)]
+
+    async def add(self, key: Any, row: Any) -> None:
+        """Put a row where all of its key are."""
+        number = hash((self._level, key)) % PARTITIONS
+        part = self._open[number]
+        part.append(row)
+        self._bytes[number] += value_bytes(row)
+        if len(part) >= PART_ROWS or self._bytes[number] >= BATCH_BYTES:
+            self.refs[number].append(await self._hold.write(part))
+            self._open[number], self._bytes[number] = [], 0
+
+    async def finish(self) -> None:
+        """Everything was added."""
+        for number, part in enumerate(self._open):
+            if part:
+                self.refs[number].append(await self._hold.write(part))
+        self._open = []

@@ -1,0 +1,70 @@
+"""Data changes in WITH: several changes in one statement, of which none sees what the others write.
+
+Each reads the tables as they were before the statement. What they write waits until all have run; only the checks for
+keys that exist already look at it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from txndb.txn.api import Lock, Txn
+
+if TYPE_CHECKING:
+    from txndb.sql.executor.context import ExecContext
+
+
+class Waiting:
+    """What data changes need of a transaction; their writes are kept here until `write`."""
+
+    def __init__(self, txn: Txn) -> None:
+        self._txn = txn
+        self.glance, self.claim, self.lock = txn.glance, txn.claim, txn.lock
+        self.patient, self.without_waiting = txn.patient, txn.without_waiting
+        self._log: list[tuple[bytes, bytes | None]] = []
+        self._written: dict[bytes, bytes | None] = {}
+
+    async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
+        """As the transaction will have them in the end."""
+        values = await self._txn.get(keys, lock)
+        written = self._written
+        return [written.get(key, value) for key, value in zip(keys, values, strict=True)]
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self._log.append((key, value))
+        self._written[key] = value
+
+    def delete(self, key: bytes) -> None:
+        self._log.append((key, None))
+        self._written[key] = None
+
+    def savepoint(self) -> int:
+        return len(self._log)
+
+    def rollback_to(self, savepoint: int) -> None:
+        del self._log[savepoint:]
+        self._written = dict(self._log)
+
+    def write(self) -> None:
+        """Give the transaction what has gathered."""
+        for key, value in self._written.items():
+            if value is None:
+                self._txn.delete(key)
+            else:
+                self._txn.put(key, value)
+
+
+async def run_together(x: ExecContext, changes: Sequence[tuple[int, Any]], run: Any) -> Any:
+    """Run the changes in order, their RETURNING rows kept by number; then `run`, the statement itself."""
+    txn = x.txn
+    assert txn is not None  # a statement that changes data is not run without
+    waiting = Waiting(txn)
+    x.txn = waiting  # type: ignore[assignment]
+    for number, change in changes:
+        result = await change.run(x)
+        x.working[number] = result.rows or []
+    made = await run(x)
+    waiting.write()
+    x.txn = txn
+    return made

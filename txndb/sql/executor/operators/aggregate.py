@@ -1,0 +1,391 @@
+"""Grouping and aggregation, by hash; when the input is sorted by the keys, groups are given out as they end."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import islice
+from typing import Any, Final, Protocol
+
+from txndb.sql.binder.functions import GATHER
+from txndb.sql.executor.codegen import Batch, Codegen, batch_project
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.memory import Hold, Partitions, Ref
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.scan import SpanScan, digests
+from txndb.sql.executor.operators.sort import Reversed
+from txndb.sql.executor.pushdown import read_groups, state_reader
+from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.plan import physical as ph
+from txndb.sql.plan.expr import Aggregate
+from txndb.sql.types import group_key, sort_key
+
+
+class Compiler(Protocol):
+    """What compiling aggregates needs of the builder."""
+
+    def gen(self, node: ph.Physical | None = None) -> Codegen:
+        """A code generator over an operator's rows."""
+
+
+class _Spec:
+    """One aggregate: arguments by batch, its functions, and what DISTINCT, FILTER and ORDER BY add."""
+
+    __slots__ = (
+        "args",
+        "counts",
+        "distinct_key",
+        "final",
+        "init",
+        "keep",
+        "keeps_values",
+        "many",
+        "order",
+        "step",
+        "strict",
+    )
+
+    def __init__(self, builder: Compiler, below: ph.Physical, node: Aggregate) -> None:
+        spec = node.spec
+        self.init: Callable[[], Any] = spec.init
+        self.step: Callable[..., Any] = spec.step
+        self.final: Callable[[Any], Any] = spec.final
+        self.strict: bool = spec.strict
+        self.many = len(node.args)
+        self.args: Batch | None = None
+        if node.args:
+            gen = builder.gen(below)
+            items = ", ".join(gen.value(a) for a in node.args)
+            body = f"({items})" if self.many > 1 else items
+            self.args = gen.function("rows, p, ctx", f"[{body} for r in rows]")
+        self.keep: Batch | None = None
+        if node.filter is not None:
+            gen = builder.gen(below)
+            self.keep = gen.function("rows, p, ctx", f"[bool({gen.truth(node.filter)}) for r in rows]")
+        self.distinct_key: Callable[[Any], Any] | None = None
+        if node.distinct:
+            keys = [group_key(a.type) or _identity for a in node.args]
+            self.distinct_key = keys[0] if len(keys) == 1 else _tuple_key(keys)
+        self.order: Batch | None = None
+        order = node.order_by
+        if node.distinct and (order or node.name in ("array_agg", "string_agg", GATHER)):
+            given = [item[0] for item in order]
+            order = (*order, *((a, False, False) for a in node.args if a not in given))
+        if order:
+            self.order = _order_keys(builder, below, order)
+        self.counts = node.name == "count" and not node.args
+        self.keeps_values = node.distinct or bool(order) or node.name in ("array_agg", "string_agg", GATHER)
+        """Whether a group grows with its rows."""
+
+    def start(self) -> list[Any]:
+        """A group's cell: state, distinct values seen, values waiting for the order."""
+        seen: Any = set() if self.distinct_key is not None else None
+        return [self.init(), seen, [] if self.order is not None else None]
+
+    def feed(self, cell: list[Any], values: Sequence[Any], orders: Sequence[Any] | None) -> None:
+        """Take the group's values of one batch."""
+        if self.strict and self.many:
+            if self.many == 1:
+                keep = [i for i, v in enumerate(values) if v is not None]
+            else:
+                keep = [i for i, v in enumerate(values) if None not in v]
+            if len(keep) != len(values):
+                values = [values[i] for i in keep]
+                orders = [orders[i] for i in keep] if orders is not None else None
+        if self.distinct_key is not None:
+            fresh = self._distinct(cell[1], values)
+            values = [values[i] for i in fresh]
+            orders = [orders[i] for i in fresh] if orders is not None else None
+        if cell[2] is not None and orders is not None:
+            cell[2] += zip(orders, values, strict=False)
+        else:
+            self._steps(cell, values)
+
+    def _distinct(self, seen: set[Any], values: Sequence[Any]) -> list[int]:
+        """The places of the values not seen before."""
+        fresh = []
+        assert self.distinct_key is not None
+        for i, value in enumerate(values):
+            key = None if value is None else self.distinct_key(value)
+            if key not in seen:
+                seen.add(key)
+                fresh.append(i)
+        return fresh
+
+    def _steps(self, cell: list[Any], values: Sequence[Any]) -> None:
+        state, step = cell[0], self.step
+        if self.counts:
+            state += len(values)
+        elif self.many == 0:
+            for _ in values:
+                state = step(state)
+        elif self.many == 1:
+            for value in values:
+                state = step(state, value)
+        else:
+            for value in values:
+                state = step(state, *value)
+        cell[0] = state
+
+    def result(self, cell: list[Any]) -> Any:
+        """The aggregate's value for a finished group."""
+        if cell[2]:
+            cell[2].sort(key=_first)
+            self._steps(cell, [v for _, v in cell[2]])
+        return self.final(cell[0])
+
+
+def _identity(value: Any) -> Any:
+    return value
+
+
+def _first(pair: Any) -> Any:
+    return pair[0]
+
+
+def _tuple_key(keys: Sequence[Callable[[Any], Any]]) -> Callable[[Any], Any]:
+    return lambda values: tuple(None if v is None else k(v) for k, v in zip(keys, values, strict=True))
+
+
+def _order_keys(builder: Compiler, below: ph.Physical, order: Sequence[Any]) -> Batch:
+    gen = builder.gen(below)
+    parts = []
+    for expr, descending, nulls_first in order:
+        name = gen.temp()
+        key = sort_key(expr.type)
+        value = f"{gen.bind(key, 'key')}({name})" if key is not None else name
+        if descending:
+            value = f"{gen.bind(Reversed, 'rev')}({value})"
+        null = "0" if nulls_first else "2"
+        parts.append(f"({null}, 0) if ({name} := {gen.value(expr)}) is None else (1, {value})")
+    made: Batch = gen.function("rows, p, ctx", f"[({', '.join(parts)},) for r in rows]")
+    return made
+
+
+Groups = dict[Any, tuple[Any, list[list[Any]]]]
+GROUP_BYTES: Final = 250
+STATE_BYTES: Final = 50
+"""What a group and the state of an aggregate take in memory, roughly."""
+
+
+async def _parts(hold: Hold, refs: list[Ref]) -> AsyncIterator[Rows]:
+    """Rows that were put aside."""
+    for ref in refs:
+        rows: Rows = await hold.read(ref)
+        yield rows
+
+
+class HashAggregate(Operator):
+    """Groups by hash. Without keys: one row, also of no input."""
+
+    __slots__ = ("input", "keeps_values", "key", "key_values", "ordered", "specs")
+
+    def __init__(
+        self, input_: Operator, key: Batch | None, key_values: Batch | None, specs: list[_Spec], ordered: bool
+    ) -> None:
+        self.input = input_
+        self.key = key
+        self.key_values = key_values
+        self.specs = specs
+        self.ordered = ordered
+        self.keeps_values = any(spec.keeps_values for spec in specs)
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        given = False
+        with x.holding() as hold:
+            async for rows in self._groups(x, hold, self.input.batches(x), 0):
+                given = True
+                yield rows
+        if self.key is None and not given:
+            yield self._rows({(): ((), [s.start() for s in self.specs])})
+
+    async def _groups(
+        self, x: ExecContext, hold: Hold, batches: AsyncIterator[Rows], level: int
+    ) -> AsyncIterator[Rows]:
+        """The groups of some rows. Once the budget is used up, rows of new groups are put aside, divided by key, and
+        have their turn when the groups at hand are finished."""
+        groups: Groups = {}
+        aside: Partitions | None = None
+        async for batch in batches:
+            if aside is not None:
+                batch = await self._known(x, batch, groups, aside)
+            if not batch:
+                continue
+            before = len(groups)
+            last = await self._feed(batch, groups, x)
+            size = (len(groups) - before) * (GROUP_BYTES + STATE_BYTES * len(self.specs))
+            if self.keeps_values:
+                size += rows_bytes(batch)
+            elif len(groups) > before:  # A new group keeps its key, and min and max keep a value.
+                size += rows_bytes(batch) * (len(groups) - before) // len(batch)
+            if hold.add(size) and self.key is not None and aside is None and not self.ordered:
+                aside = Partitions(hold, level)
+            if self.ordered and len(groups) > 1:
+                open_group = groups.pop(last)
+                yield self._rows(groups)
+                hold.clear()
+                groups = {last: open_group}
+        for rows in self._finished(groups):
+            await x.give_way(len(rows))
+            yield rows
+        if aside is None:
+            return
+        groups.clear()
+        hold.clear()
+        await aside.finish()
+        for refs in aside.refs:
+            if refs:
+                async for rows in self._groups(x, hold, _parts(hold, refs), level + 1):
+                    yield rows
+
+    async def _known(self, x: ExecContext, batch: Rows, groups: Groups, aside: Partitions) -> Rows:
+        """The rows of groups at hand; the others are put aside."""
+        assert self.key is not None
+        known: Rows = []
+        for row, key in zip(batch, await x.call(self.key, batch), strict=True):
+            if key in groups:
+                known.append(row)
+            else:
+                await aside.add(key, row)
+        await x.give_way(len(batch))
+        return known
+
+    def _finished(self, groups: Groups) -> Iterator[Rows]:
+        """The rows of finished groups, some thousand at a time."""
+        cells = iter(groups.items())
+        while part := dict(islice(cells, PAUSE_ROWS)):
+            yield self._rows(part)
+
+    async def _feed(self, batch: Rows, groups: dict[Any, Any], x: ExecContext) -> Any:
+        """Distribute a batch; returns the last row's key."""
+        members: dict[Any, list[int]] | None = None
+        last: Any = ()
+        if self.key is None:
+            if () not in groups:
+                groups[()] = ((), [s.start() for s in self.specs])
+        else:
+            assert self.key_values is not None
+            keys = await x.call(self.key, batch)
+            members = {}
+            for i, key in enumerate(keys):
+                found = members.get(key)
+                if found is None:
+                    members[key] = [i]
+                else:
+                    found.append(i)
+            values = await x.call(self.key_values, [batch[m[0]] for m in members.values()])
+            for key, value in zip(members, values, strict=True):
+                if key not in groups:
+                    groups[key] = (value, [s.start() for s in self.specs])
+            last = keys[-1]
+        for at, spec in enumerate(self.specs):
+            await self._feed_one(at, spec, batch, groups, members, x)
+        return last
+
+    async def _feed_one(
+        self,
+        at: int,
+        spec: _Spec,
+        batch: Rows,
+        groups: dict[Any, Any],
+        members: dict[Any, list[int]] | None,
+        x: ExecContext,
+    ) -> None:
+        keep = await x.call(spec.keep, batch) if spec.keep is not None else None
+        if keep is not None:
+            # arguments of rows that the filter drops are not evaluated
+            chosen = [i for i, k in enumerate(keep) if k]
+            rows: Rows = [batch[i] for i in chosen]
+            place = {i: at for at, i in enumerate(chosen)}
+        else:
+            rows = batch
+        values = await x.call(spec.args, rows) if spec.args is not None else rows
+        orders = await x.call(spec.order, rows) if spec.order is not None else None
+        if members is None:
+            spec.feed(groups[()][1][at], values, orders)
+            return
+        for key, indices in members.items():
+            if keep is not None:
+                indices = [place[i] for i in indices if keep[i]]
+            part = [values[i] for i in indices]
+            spec.feed(groups[key][1][at], part, [orders[i] for i in indices] if orders is not None else None)
+
+    def _rows(self, groups: dict[Any, Any]) -> Rows:
+        return [
+            (*values, *(s.result(cell) for s, cell in zip(self.specs, cells, strict=True)))
+            for values, cells in groups.values()
+        ]
+
+
+class DigestedAggregate(Operator):
+    """Groups of a table's rows that leaseholders make, page by page; here they are combined. Where they may not,
+    `whole` does it all."""
+
+    __slots__ = ("key_count", "program", "scan", "specs", "whole")
+
+    def __init__(
+        self,
+        whole: Operator,
+        scan: SpanScan,
+        program: Callable[[Sequence[Any], Any], bytes],
+        node: ph.HashAggregate,
+    ) -> None:
+        self.whole = whole
+        self.scan = scan
+        self.program = program
+        self.key_count = len(node.keys)
+        self.specs = [(a.spec, state_reader(a)) for a in node.aggregates]
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        spans = self.scan.digestible(x)
+        if spans is None:
+            async for rows in self.whole.batches(x):
+                yield rows
+            return
+        groups: dict[Any, list[Any]] = {}
+        full = False
+        with x.holding() as hold:
+            async for answer in digests(x, spans, self.program(x.params, x.env)):
+                before = len(groups)
+                self._combine(groups, found_groups := read_groups(answer))
+                each = GROUP_BYTES + STATE_BYTES * len(self.specs) + len(answer) // max(1, len(found_groups))
+                if full := hold.add((len(groups) - before) * each):
+                    break
+        if full:  # nothing was given yet: the rows themselves can be put aside
+            groups.clear()
+            async for rows in self.whole.batches(x):
+                yield rows
+            return
+        if not self.key_count and not groups:
+            groups[()] = [spec.init() for spec, _ in self.specs]
+        finals = [spec.final for spec, _ in self.specs]
+        found = iter(groups.items())
+        while part := list(islice(found, PAUSE_ROWS)):
+            yield [
+                (*key, *[final(state) for final, state in zip(finals, states, strict=True)])
+                for key, states in part
+            ]
+            await x.give_way(len(part))
+
+    def _combine(self, groups: dict[Any, list[Any]], found: list[list[Any]]) -> None:
+        """Take the groups of one page in."""
+        count = self.key_count
+        readers = [(at, read) for at, (_, read) in enumerate(self.specs) if read is not None]
+        combine = [spec.combine for spec, _ in self.specs]
+        for group in found:
+            key, states = tuple(group[:count]), group[count:]
+            for at, read in readers:
+                states[at] = read(states[at])
+            known = groups.get(key)
+            if known is None:
+                groups[key] = states
+            else:
+                groups[key] = [join(a, b) for join, a, b in zip(combine, known, states, strict=True)]
+
+
+def aggregate_operator(
+    builder: Compiler, node: ph.HashAggregate, below: Operator, key: Batch | None
+) -> Operator:
+    """The operator of a physical aggregation over the built input; `key` gives hashable group keys."""
+    key_values = batch_project(builder.gen(node.input), node.keys) if node.keys else None
+    specs = [_Spec(builder, node.input, a) for a in node.aggregates]
+    return HashAggregate(below, key, key_values, specs, node.ordered)

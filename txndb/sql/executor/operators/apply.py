@@ -1,0 +1,214 @@
+"""Subqueries: run for each outer row, once for all, or once and looked up by key."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.executor.codegen import Batch, Row
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.memory import Hold
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
+from txndb.sql.plan.expr import Failure, MemberSet
+
+RUNS_WITHOUT_INDEX: Final = 1
+RUNS_BY_INDEX: Final = 1000
+"""Beyond so many outer rows a subquery is read whole, and looked up by key: each run by an index is a request."""
+_NOBODY: Final = MemberSet([])
+
+
+class KeyedRows:
+    """What EXISTS or IN asks of all outer rows, from one run of the subquery: its rows by key."""
+
+    def __init__(self, subplan: Operator, kind: str, inner: Batch, outer: Batch, indexed: bool) -> None:
+        self.subplan = subplan
+        self.kind = kind
+        self.inner = inner
+        self.outer = outer
+        self.after = RUNS_BY_INDEX if indexed else RUNS_WITHOUT_INDEX
+        """Outer rows up to which the subquery runs for each."""
+
+    async def read(self, x: ExecContext, hold: Hold, table: dict[Any, Any]) -> bool:
+        """Replace what `table` holds by the values of all keys, unless it did so before; False if they are too many."""
+        if self in table:
+            return True
+        table.clear()
+        table[self] = None
+        sets: dict[Any, list[Any]] = {}
+        async for batch in self.subplan.batches(x):
+            keys = await x.call(self.inner, batch)
+            if self.kind == "exists":
+                table.update(dict.fromkeys(keys, True))
+            else:
+                for row, key in zip(batch, keys, strict=True):
+                    sets.setdefault(key, []).append(row[0])
+            await x.give_way(0)
+            if hold.add(rows_bytes(batch)):
+                table.clear()
+                hold.clear()
+                return False
+        table.update({key: MemberSet(values) for key, values in sets.items()})
+        table.pop(None, None)  # NULL equals nothing
+        return True
+
+    async def answer(self, x: ExecContext, batch: Rows, table: dict[Any, Any]) -> Rows:
+        """The outer rows, each with its value."""
+        keys = await x.call(self.outer, batch)
+        find, nothing = table.get, False if self.kind == "exists" else _NOBODY
+        return [(*row, find(key, nothing)) for row, key in zip(batch, keys, strict=True)]
+
+
+class Apply(Operator):
+    """A subplan per row, memoised by the outer values it reads: by their form too where equal ones may have several.
+    With `again` it is run for each row."""
+
+    __slots__ = (
+        "again",
+        "first",
+        "forms",
+        "input",
+        "keyed",
+        "kind",
+        "may_fail",
+        "outer",
+        "slots",
+        "subplan",
+        "width",
+    )
+
+    def __init__(
+        self,
+        input_: Operator,
+        subplan: Operator,
+        kind: str,
+        outer: Callable[[Sequence[Row], Sequence[Any], Any], list[Row]] | None,
+        slots: Sequence[int],
+        width: int,
+        forms: bool,
+        again: bool,
+        first: int | None = None,
+        keyed: KeyedRows | None = None,
+        may_fail: bool = False,
+    ) -> None:
+        self.may_fail = may_fail
+        """See `logical.Apply`."""
+        self.first = first
+        """The place of the parameter that has its value before the input runs."""
+        self.keyed = keyed
+        self.again = again
+        self.forms = forms
+        self.input = input_
+        self.subplan = subplan
+        self.kind = kind
+        self.outer = outer
+        self.slots = tuple(slots)
+        self.width = width
+        """Columns of the subplan."""
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        memo: dict[Any, Any] = {}
+        if self.first is not None:
+            value = memo[_memo_key((), self.forms)] = await self.run_once(x, ())
+            params = list(x.params)
+            params[self.first] = value
+            x = x.with_params(params)
+        keyed = self.keyed
+        with x.holding() as hold:
+            async for batch in self.input.batches(x):
+                if keyed is not None and (keyed in memo or len(memo) + len(batch) > keyed.after):
+                    if (out := await self._by_key(keyed, x, hold, batch, memo)) is not None:
+                        yield out
+                        continue
+                    keyed = None
+                async for out in self._each(x, hold, batch, memo):
+                    yield out
+
+    async def _by_key(
+        self, keyed: KeyedRows, x: ExecContext, hold: Hold, batch: Rows, memo: dict[Any, Any]
+    ) -> Rows | None:
+        """None where it has to go row by row."""
+        try:
+            return await keyed.answer(x, batch, memo) if await keyed.read(x, hold, memo) else None
+        except SqlError as error:
+            if not _comes_of_data(error):
+                raise
+            memo.clear()  # it may be of a row that no outer one asks for
+            hold.clear()
+            return None
+
+    async def _each(
+        self, x: ExecContext, hold: Hold, batch: Rows, memo: dict[Any, Any]
+    ) -> AsyncIterator[Rows]:
+        """Row by row. The results of a correlated subquery are forgotten when they exceed the budget."""
+        lateral = self.kind.startswith("lateral")
+        keys = self.outer(batch, x.params, x.env) if self.outer is not None else [()] * len(batch)
+        out: Rows = []
+        size = 0
+        for row, key in zip(batch, keys, strict=True):
+            token = _memo_key(key, self.forms)
+            if token in memo and not self.again:
+                value = memo[token]
+            else:
+                try:
+                    value = memo[token] = await self.run_once(x, key)
+                except SqlError as error:
+                    if not (self.may_fail and _comes_of_data(error)):
+                        raise
+                    value = memo[token] = Failure(error.code, error.message, error.detail, error.hint)
+                await x.give_way(1)
+                size += (added := value_bytes(value) + value_bytes(key))
+                if key and hold.add(added):
+                    memo.clear()
+                    hold.clear()
+            if not lateral:
+                out.append((*row, value))
+            elif value:
+                out += [(*row, *extra) for extra in value]
+            elif self.kind == "lateral-left":
+                out.append((*row, *([None] * self.width)))
+            if out and (size >= BATCH_BYTES or len(out) >= PAUSE_ROWS):
+                yield out
+                await x.give_way(len(out))
+                out, size = [], 0
+        if out:
+            yield out
+
+    async def run_once(self, x: ExecContext, key: Row) -> Any:
+        """The subplan's value for these outer values."""
+        inner = x
+        if key:
+            params = list(x.params)
+            for slot, value in zip(self.slots, key, strict=True):
+                params[slot] = value
+            inner = x.with_params(params)
+        if self.kind == "exists":
+            async for rows in self.subplan.batches(inner):
+                if rows:  # an operator may yield an empty batch
+                    return True
+            return False
+        rows = await self.subplan.collect(inner)
+        if self.kind.startswith("lateral"):
+            return rows
+        if self.kind == "scalar":
+            if len(rows) > 1:
+                raise sql_error("21000", "more than one row returned by a subquery used as an expression")
+            return rows[0][0] if rows else None
+        values = [r[0] for r in rows]
+        return MemberSet(values) if self.kind == "set" else values
+
+
+def _comes_of_data(error: SqlError) -> bool:
+    return error.code[:2] in ("21", "22")
+
+
+def _memo_key(key: Row, forms: bool) -> Any:
+    if forms:
+        key = tuple([repr(v) if isinstance(v, float | Decimal | tuple) else v for v in key])
+    try:
+        hash(key)
+    except TypeError:
+        return repr(key)
+    return key

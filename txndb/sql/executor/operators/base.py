@@ -1,0 +1,249 @@
+"""Physical operators as running code: rows in batches, an operator pulls from the ones below.
+
+`collect` gives all rows at once and is what short plans use (few awaits); `batches` streams. An operator implements one
+and inherits the other. A batch is a list of tuples and is never changed by whoever receives it. An
+operator that makes new values bounds its batches by their bytes (`sizes.BATCH_BYTES`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import islice
+from typing import Any
+
+from txndb.errors import sql_error
+from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.memory import StatementRowStore
+
+Rows = list[Row]
+
+
+class Operator:
+    """Base: at least one of the two is overridden."""
+
+    __slots__ = ()
+
+    @property
+    def streams(self) -> bool:
+        """Whether it makes its rows batch by batch, so that `collect` would hold more of them than is needed."""
+        return type(self).batches is not Operator.batches
+
+    async def collect(self, x: ExecContext) -> Rows:
+        """All rows."""
+        rows: Rows = []
+        async for batch in self.batches(x):
+            rows += batch
+        return rows
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        """Rows in batches."""
+        rows = await self.collect(x)
+        for at in range(0, len(rows), PAUSE_ROWS):
+            yield rows[at : at + PAUSE_ROWS]
+            await x.give_way(0)
+
+    async def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
+        """Rows in batches, without the first `skip`."""
+        async for batch in self.batches(x):
+            if skip < len(batch):
+                yield batch[skip:] if skip else batch
+            skip = max(0, skip - len(batch))
+
+
+class Constant(Operator):
+    """Rows of expressions."""
+
+    __slots__ = ("make",)
+
+    def __init__(self, make: Callable[[Any, Sequence[Any], Any], Rows]) -> None:
+        self.make = make
+
+    async def collect(self, x: ExecContext) -> Rows:
+        rows: Rows = await x.call(self.make, ())
+        return rows
+
+
+class Generated(Operator):
+    """Rows that a function makes one by one."""
+
+    __slots__ = ("make",)
+
+    def __init__(self, make: Callable[[Any, Sequence[Any], Any], Iterator[Row]]) -> None:
+        self.make = make
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        rows: Iterator[Row] = await x.call(self.make, ())
+        while batch := list(islice(rows, PAUSE_ROWS)):
+            await x.give_way(len(batch))
+            yield batch
+
+
+class Filter(Operator):
+    """Rows that pass."""
+
+    __slots__ = ("input", "keep")
+
+    def __init__(self, input_: Operator, keep: Batch) -> None:
+        self.input = input_
+        self.keep = keep
+
+    @property
+    def streams(self) -> bool:
+        return self.input.streams
+
+    async def collect(self, x: ExecContext) -> Rows:
+        if self.streams:
+            return await super().collect(x)
+        return await x.map(self.keep, await self.input.collect(x))
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        async for batch in self.input.batches(x):
+            kept = await x.call(self.keep, batch)
+            if kept:
+                yield kept
+
+
+class Gate(Operator):
+    """All rows or none: the condition is of no row."""
+
+    __slots__ = ("input", "open")
+
+    def __init__(self, input_: Operator, open_: Callable[[Any, Sequence[Any], Any], Any]) -> None:
+        self.input = input_
+        self.open = open_
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        if self.open((), x.params, x.env):
+            async for batch in self.input.batches(x):
+                yield batch
+
+
+class Project(Operator):
+    """New rows."""
+
+    __slots__ = ("input", "make")
+
+    def __init__(self, input_: Operator, make: Batch) -> None:
+        self.input = input_
+        self.make = make
+
+    @property
+    def streams(self) -> bool:
+        return self.input.streams
+
+    async def collect(self, x: ExecContext) -> Rows:
+        if self.streams:
+            return await super().collect(x)
+        rows = await self.input.collect(x)
+        made: Rows = await (x.call if len(rows) <= PAUSE_ROWS else x.map)(self.make, rows)
+        return made
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        async for batch in self.input.batches(x):
+            yield await x.call(self.make, batch)
+
+
+class WideProject(Operator):
+    """New rows whose values may be of any size: one batch of the input may become many."""
+
+    __slots__ = ("input", "make")
+
+    def __init__(self, input_: Operator, make: BoundedBatch) -> None:
+        self.input = input_
+        self.make = make
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        async for batch in self.input.batches(x):
+            while batch:
+                rows, count = await x.call(self.make, batch)
+                yield rows
+                if batch := batch[count:]:
+                    await x.give_way(PAUSE_ROWS)
+
+
+class Limit(Operator):
+    """Skips, then passes so many. Bounds: `(r, p, ctx) -> (limit, offset)`."""
+
+    __slots__ = ("bounds", "input")
+
+    def __init__(self, input_: Operator, bounds: Callable[[Any, Sequence[Any], Any], Row]) -> None:
+        self.input = input_
+        self.bounds = bounds
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        limit, skip = await x.call(self.bounds, ())
+        skip = check_bound(skip, "OFFSET") or 0
+        left = check_bound(limit, "LIMIT")
+        if left == 0:
+            return
+        async for batch in self.input.after(x, skip) if skip else self.input.batches(x):
+            if left is None:
+                yield batch
+                continue
+            yield batch[:left]
+            left -= len(batch)
+            if left <= 0:
+                return
+
+
+def check_bound(value: int | None, name: str) -> int | None:
+    """LIMIT's and OFFSET's value; negative is an error."""
+    if value is not None and value < 0:
+        code = "2201W" if name == "LIMIT" else "2201X"
+        raise sql_error(code, f"{name} must not be negative")
+    return value
+
+
+class UnionAll(Operator):
+    """The rows of one input, then those of the other."""
+
+    __slots__ = ("inputs",)
+
+    def __init__(self, *inputs: Operator) -> None:
+        self.inputs = inputs
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        for operator in self.inputs:
+            async for batch in operator.batches(x):
+                yield batch
+            await x.give_way(16)
+
+
+class Shared(Operator):
+    """Rows that are made at their first use in a statement."""
+
+    __slots__ = ("input", "number")
+
+    def __init__(self, input_: Operator, number: int) -> None:
+        self.input = input_
+        self.number = number
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        store = x.shared.get(self.number)
+        if store is None:
+            store = StatementRowStore(x.holding())
+            try:
+                await store.fill(self.input.batches(x), x.hold)
+            except BaseException:
+                store.release()
+                raise
+            x.shared[self.number] = store
+        async for batch in store.batches(PAUSE_ROWS):
+            yield batch
+            await x.give_way(len(batch))
+
+
+class Singly(Operator):
+    """Emits one row per batch, so that a volatile function runs only for rows that are consumed."""
+
+    __slots__ = ("inputs",)
+
+    def __init__(self, *inputs: Operator) -> None:
+        self.inputs = inputs
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        for operator in self.inputs:
+            async for batch in operator.batches(x):
+                for row in batch:
+                    yield [row]

@@ -1,0 +1,72 @@
+"""DISTINCT: the first row of each key, in the order of the input, also where the keys do not fit into memory."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+from txndb.sql.executor.codegen import Batch
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.memory import Partitions
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.sort import IN_TURN, merged, written
+from txndb.sql.executor.sizes import rows_bytes
+
+
+class Distinct(Operator):
+    """First row of each key. Once the budget is used up, rows of new keys are put aside, divided by key; each part is
+    looked through by itself, and what is left of all is put back into its turn."""
+
+    __slots__ = ("input", "key")
+
+    def __init__(self, input_: Operator, key: Batch) -> None:
+        self.input = input_
+        self.key = key
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        with x.holding() as hold:
+            seen: set[Any] = set()
+            aside: Partitions | None = None
+            turn = 0
+            async for batch in self.input.batches(x):
+                keys = await x.call(self.key, batch)
+                if aside is not None:
+                    for row, key in zip(batch, keys, strict=True):
+                        turn += 1
+                        if key not in seen:
+                            await aside.add(key, (turn, key, row))
+                    await x.give_way(len(batch))
+                    continue
+                kept: Rows = []
+                for row, key in zip(batch, keys, strict=True):
+                    if key not in seen:
+                        seen.add(key)
+                        kept.append(row)
+                if hold.add(rows_bytes(kept)):
+                    aside = Partitions(hold)
+                if kept:
+                    yield kept
+            if aside is None:
+                return
+            seen.clear()
+            hold.clear()
+            await aside.finish()
+            runs = [await written(_first(x, hold, refs), hold) for refs in aside.refs if refs]
+            async for _, rows in merged(runs, IN_TURN):
+                yield rows
+
+
+async def _first(x: ExecContext, hold: Any, refs: Any) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
+    """The first row of each key of one part, with its turn."""
+    seen: set[Any] = set()
+    for ref in refs:
+        turns: list[Any] = []
+        rows: Rows = []
+        for turn, key, row in await hold.read(ref):
+            if key not in seen:
+                seen.add(key)
+                turns.append(turn)
+                rows.append(row)
+        await x.give_way(len(rows))
+        if rows:
+            yield [turns], rows

@@ -1,0 +1,78 @@
+"""Reading a table through an inverted index."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from txndb.encoding.keys import prefix_end
+from txndb.sql.executor.codegen import Batch
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.scan import Fetcher, Values
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.plan.physical import Search
+from txndb.txn.api import Lock
+
+TERMS_TRIED: Final = 8
+SAMPLE_ENTRIES: Final = 256
+FETCHED_ROWS: Final = 256
+
+
+class InvertedScan(Operator):
+    """The rows that have the rarest term of an alternative, and pass `keep`. In a transaction the lock on that
+    term's entries keeps away whatever else would pass."""
+
+    __slots__ = ("fetcher", "index", "keep", "lock", "search", "table", "value", "whole")
+
+    def __init__(
+        self, table: TableCodec, search: Search, value: Values, keep: Batch, lock: Lock, whole: Operator
+    ) -> None:
+        self.fetcher = Fetcher()
+        self.table = table
+        self.index = next(one for one in table.inverted if one.id == search.index.id)
+        self.search = search
+        self.value = value
+        self.keep = keep
+        self.lock = lock
+        self.whole = whole
+        """The scan of the table, for a condition without terms."""
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        (value,) = self.value((), x.params, x.env)
+        wanted = [] if value is None else self.index.starts(self.search.place, self.search.operator, value)
+        async for rows in self._found(x, wanted) if all(wanted) else self.whole.batches(x):
+            yield rows
+
+    async def _found(self, x: ExecContext, wanted: list[list[bytes]]) -> AsyncIterator[Rows]:
+        seen: set[bytes] = set()
+        for starts in wanted:
+            start = await _rarest(x, starts)
+            await x.give_way(FETCHED_ROWS)
+            async for entries in x.view.scan(start, prefix_end(start), lock=Lock.NONE):
+                keys = [self.table.primary.prefix + key[len(start) :] for key, _ in entries]
+                if len(wanted) > 1:
+                    keys = [key for key in keys if key not in seen]
+                    x.hold(len(keys))
+                    seen.update(keys)
+                for first in range(0, len(keys), FETCHED_ROWS):
+                    async for found in self.fetcher.rows(
+                        x, self.table, keys[first : first + FETCHED_ROWS], self.lock
+                    ):
+                        await x.give_way(8 * len(found))  # looked up one by one, and mostly large
+                        if rows := self.keep(found, x.params, x.env):
+                            yield rows
+
+
+async def _rarest(x: ExecContext, starts: list[bytes]) -> bytes:
+    """By their first entries: the fewest, or those that reach farthest into the table."""
+    if len(starts) == 1:
+        return starts[0]
+    tried: list[tuple[int, bytes, bytes]] = []
+    for start in starts[:: -(-len(starts) // TERMS_TRIED)]:
+        sample = x.view.scan(start, prefix_end(start), lock=Lock.NONE, limit=SAMPLE_ENTRIES)
+        keys = [key async for entries in sample for key, _ in entries]
+        if len(keys) <= TERMS_TRIED:
+            return start
+        tried.append((-len(keys), keys[-1][len(start) :], start))
+    return max(tried)[2]

@@ -1,0 +1,317 @@
+"""Joins of two inputs: by hash, and every row with every row."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Any
+
+from txndb.sql.executor.codegen import Batch, Row
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.memory import Hold, Partitions, Ref, RowStore
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.sort import IN_TURN, merged, written
+from txndb.sql.executor.sizes import rows_bytes
+
+Condition = Callable[[Row, Sequence[Any], Any], bool]
+
+
+class HashJoin(Operator):
+    """The right side hashed by key, the left probes. Keys are values (one key) or tuples; NULL matches nothing."""
+
+    __slots__ = (
+        "condition",
+        "kind",
+        "left",
+        "left_key",
+        "left_width",
+        "right",
+        "right_key",
+        "right_width",
+        "unread",
+    )
+
+    def __init__(
+        self,
+        left: Operator,
+        right: Operator,
+        *,
+        kind: str,
+        left_key: Batch,
+        right_key: Batch,
+        left_width: int,
+        right_width: int,
+        condition: Condition | None,
+    ) -> None:
+        self.left = left
+        self.right = right
+        self.kind = kind
+        self.unread = False
+        """Whether its rows are only counted: then they may be empty."""
+        self.left_key = left_key
+        self.right_key = right_key
+        self.left_width = left_width
+        self.right_width = right_width
+        self.condition = condition
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        with x.holding() as hold:
+            right: Rows = []
+            full = False
+            stream = self.right.batches(x)
+            async for batch in stream:
+                right += batch
+                if full := hold.add(rows_bytes(batch)):
+                    break
+            if full:
+                async for rows in self._in_parts(x, hold, right, stream):
+                    yield rows
+                return
+            if not right and self.kind == "INNER":
+                return
+            table = await self._hashed(x, right)
+            async for batch in self.left.batches(x):
+                async for rows, _ in self._probe(x, table, batch, await x.call(self.left_key, batch)):
+                    yield rows
+                await x.give_way(0)
+            if table.matched is not None:
+                rest = _unmatched(right, table.matched, self.left_width)
+                if rest:
+                    yield rest
+
+    async def _hashed(self, x: ExecContext, right: Rows) -> Table:
+        table = Table(self.kind == "FULL", plain=self.condition is None and self.kind != "FULL")
+        for first in range(0, len(right), PAUSE_ROWS):
+            piece = right[first : first + PAUSE_ROWS]
+            table.add(piece, await x.call(self.right_key, piece))
+            await x.give_way(0)
+        return table
+
+    async def _probe(
+        self, x: ExecContext, table: Table, batch: Rows, keys: list[Any]
+    ) -> AsyncIterator[tuple[Rows, list[int]]]:
+        """The joined rows of some left rows, and the place of each one's left row."""
+        if table.plain:
+            async for rows in self._probe_plain(x, table, batch, keys):
+                yield rows, []
+            return
+        outer = self.kind in ("LEFT", "FULL")
+        padding = (None,) * self.right_width
+        right, matched, find = table.rows, table.matched, table.places.get
+        condition, p, env = self.condition, x.params, x.env
+        out: Rows = []
+        places: list[int] = []
+        for place, (row, key) in enumerate(zip(batch, keys, strict=True)):
+            before = len(out)
+            found = False
+            for i in find(key, ()) if key is not None else ():
+                joined = row + right[i]
+                if condition is None or condition(joined, p, env):
+                    out.append(joined)
+                    found = True
+                    if matched is not None:
+                        matched[i] = 1
+            if outer and not found:
+                out.append(row + padding)
+            places += [place] * (len(out) - before)
+            if len(out) >= PAUSE_ROWS:
+                yield out, places
+                out, places = [], []
+                await x.give_way(PAUSE_ROWS)
+        await x.give_way(len(batch) + len(out))
+        if out:
+            yield out, places
+
+    async def _probe_plain(
+        self, x: ExecContext, table: Table, batch: Rows, keys: list[Any]
+    ) -> AsyncIterator[Rows]:
+        find, more = table.first.get, table.more
+        padding = (None,) * self.right_width if self.kind == "LEFT" else None
+        for at in range(0, len(batch), PAUSE_ROWS):
+            pairs = zip(batch[at : at + PAUSE_ROWS], keys[at : at + PAUSE_ROWS], strict=True)
+            if not more and self.unread:
+                piece = keys[at : at + PAUSE_ROWS]
+                yield [()] * (
+                    len(piece) if padding is not None else sum(map(table.first.__contains__, piece))
+                )
+                await x.give_way(PAUSE_ROWS)
+                continue
+            if not more:
+                yield [row + other for row, key in pairs if (other := find(key, padding)) is not None]
+                await x.give_way(PAUSE_ROWS)
+                continue
+            out: Rows = []
+            for row, key in pairs:
+                other = find(key, padding)
+                if other is None:
+                    continue
+                out.append(row + other)
+                if key in more:
+                    for other in more[key]:
+                        out.append(row + other)
+                        if len(out) >= PAUSE_ROWS:
+                            yield out
+                            out = []
+                            await x.give_way(PAUSE_ROWS)
+            yield out
+            await x.give_way(PAUSE_ROWS)
+
+    async def _in_parts(
+        self, x: ExecContext, hold: Hold, right: Rows, stream: AsyncIterator[Rows]
+    ) -> AsyncIterator[Rows]:
+        """More right rows than the budget allows: both sides are divided by key, and joined part by part. What comes
+        of it is put back into the left's order."""
+        rights, lefts = Partitions(hold), Partitions(hold)
+        count = 0
+        more: Rows | None = right
+        while more is not None:
+            for first in range(0, len(more), PAUSE_ROWS):
+                piece = more[first : first + PAUSE_ROWS]
+                for row, key in zip(piece, await x.call(self.right_key, piece), strict=True):
+                    if key is not None or self.kind == "FULL":
+                        await rights.add(key, (count, key, row))
+                    count += 1
+                await x.give_way(len(piece))
+            hold.clear()
+            more = await anext(stream, None)
+        count = 0
+        async for batch in self.left.batches(x):
+            for row, key in zip(batch, await x.call(self.left_key, batch), strict=True):
+                if key is not None or self.kind != "INNER":
+                    await lefts.add(key, (count, key, row))
+                count += 1
+            await x.give_way(len(batch))
+        await rights.finish()
+        await lefts.finish()
+        runs = []
+        for mine, others in zip(lefts.refs, rights.refs, strict=True):
+            if mine or (others and self.kind == "FULL"):
+                runs.append(await written(self._part(x, hold, mine, others, count), hold))
+        async for _, rows in merged(runs, IN_TURN):
+            yield rows
+
+    async def _part(
+        self, x: ExecContext, hold: Hold, lefts: list[Ref], rights: list[Ref], count: int
+    ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
+        """The joined rows of one part, each with the number of its left row; those of the right alone come last."""
+        given: list[Any] = []
+        for ref in rights:
+            given += await hold.read(ref)
+        right = [row for _, _, row in given]
+        table = Table(self.kind == "FULL", plain=False)
+        for first in range(0, len(right), PAUSE_ROWS):
+            table.add(
+                right[first : first + PAUSE_ROWS], [key for _, key, _ in given[first : first + PAUSE_ROWS]]
+            )
+            await x.give_way(PAUSE_ROWS)
+        for ref in lefts:
+            batch = await hold.read(ref)
+            keys = [key for _, key, _ in batch]
+            async for rows, places in self._probe(x, table, [row for _, _, row in batch], keys):
+                yield [[batch[place][0] for place in places]], rows
+        if table.matched is not None:
+            turns = [count + turn for (turn, _, _), hit in zip(given, table.matched, strict=True) if not hit]
+            if turns:
+                yield [turns], _unmatched(right, table.matched, self.left_width)
+
+
+class Table:
+    """The right rows by key. `plain`: nothing is asked of them but their key, so that rows are found at once instead of
+    their places."""
+
+    __slots__ = ("first", "matched", "more", "places", "plain", "rows")
+
+    def __init__(self, full: bool, plain: bool) -> None:
+        self.plain = plain
+        self.first: dict[Any, Row] = {}
+        self.more: dict[Any, Rows] = {}
+        """The other rows of keys that have several."""
+        self.rows: Rows = []
+        self.places: dict[Any, list[int]] = {}
+        self.matched = bytearray() if full else None
+
+    def add(self, rows: Rows, keys: list[Any]) -> None:
+        """Some more of them."""
+        if self.plain:
+            first = self.first
+            for key, row in zip(keys, rows, strict=True):
+                if key not in first:
+                    first[key] = row
+                elif key is not None:
+                    self.more.setdefault(key, []).append(row)
+            first.pop(None, None)
+            return
+        if self.matched is not None:
+            self.matched += bytes(len(rows))
+        places = self.places
+        for place, key in enumerate(keys, len(self.rows)):
+            if key is not None:
+                places.setdefault(key, []).append(place)
+        self.rows += rows
+
+
+class LoopJoin(Operator):
+    """Every left row with every right row."""
+
+    __slots__ = ("condition", "kind", "left", "left_width", "right", "right_width")
+
+    def __init__(
+        self,
+        left: Operator,
+        right: Operator,
+        *,
+        kind: str,
+        left_width: int,
+        right_width: int,
+        condition: Condition | None,
+    ) -> None:
+        self.left = left
+        self.right = right
+        self.kind = kind
+        self.left_width = left_width
+        self.right_width = right_width
+        self.condition = condition
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        with x.holding() as hold:
+            right = RowStore(hold)
+            await right.fill(self.right.batches(x), x.hold)
+            matched: dict[int, bytearray] | None = {} if self.kind == "FULL" else None
+            padding = (None,) * self.right_width if self.kind in ("LEFT", "FULL") else None
+            async for batch in self.left.batches(x):
+                for row in batch:
+                    found = False
+                    for number, ref in enumerate((None, *right.refs)):
+                        others = right.rows if ref is None else await hold.read(ref)
+                        hits = None if matched is None else matched.setdefault(number, bytearray(len(others)))
+                        out = self._join(x, row, others, hits)
+                        await x.give_way(len(others) + 1)
+                        if out:
+                            found = True
+                            yield out
+                    if padding is not None and not found:
+                        yield [row + padding]
+            if matched is None:
+                return
+            for number, ref in enumerate((None, *right.refs)):
+                others = right.rows if ref is None else await hold.read(ref)
+                if rest := _unmatched(others, matched.get(number, bytearray(len(others))), self.left_width):
+                    yield rest
+
+    def _join(self, x: ExecContext, row: Row, others: Rows, matched: bytearray | None) -> Rows:
+        """Join one left row with some right rows, and mark those that match."""
+        condition, p, env = self.condition, x.params, x.env
+        if condition is None and matched is None:
+            return [row + other for other in others]
+        out = []
+        for i, other in enumerate(others):
+            joined = row + other
+            if condition is None or condition(joined, p, env):
+                out.append(joined)
+                if matched is not None:
+                    matched[i] = 1
+        return out
+
+
+def _unmatched(right: Rows, matched: bytearray, left_width: int) -> Rows:
+    padding = (None,) * left_width
+    return [padding + row for row, hit in zip(right, matched, strict=True) if not hit]

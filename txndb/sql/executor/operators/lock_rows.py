@@ -1,0 +1,130 @@
+"""SKIP LOCKED and NOWAIT: rows are chosen without locks, then locked one by one, as many as are wanted.
+
+So a worker takes the first free job of a queue, and the others stay free, whatever order the query asks for. A row that
+has changed since it was chosen may not be meant any more: then the query looks again, with what it has locked so far.
+
+Only the scans of the tables that the clause names read without locks (`rowlocks.ScanLocking`). At SERIALIZABLE that is
+allowed for SKIP LOCKED alone (rule K8), so there the scans of a table with NOWAIT lock their rows themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Any, Final
+
+from txndb.errors import InternalError
+from txndb.sql.binder.inheritance import is_stand_in
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.base import Operator, Rows, check_bound
+from txndb.sql.executor.operators.locking_scan import referenced_ties, row_is_locked
+from txndb.sql.executor.table import table_codec
+from txndb.sql.plan.logical import LockTarget
+from txndb.txn.api import Claim, Lock, Txn
+
+AT_ONCE: Final = 64
+"""Rows that are claimed in one request, where so many are wanted."""
+LOOKS_MAX: Final = 20
+
+
+class Target:
+    """A table whose rows are locked, and where their keys are in a row."""
+
+    def __init__(self, catalog: Catalog, target: LockTarget, slots: Sequence[int]) -> None:
+        self.catalog = catalog.noting(None)
+        self.table, self.lock, self.nowait = target.table, target.lock, target.nowait
+        self.slots = slots
+
+    async def claim(self, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
+        """Lock the rows that are free. With NOWAIT a row that is not is an error."""
+        keys = self.keys(rows)
+        claims = await txn.claim(keys, self.lock, since)
+        if self.lock is Lock.UPDATE:
+            for at, row in enumerate(rows):
+                if claims[at] is Claim.OWN and (ties := referenced_ties(self.catalog, self._table_of(row))):
+                    (value,) = await txn.get([keys[at]], self.lock)
+                    claims[at] = min([Claim.OWN, *await txn.claim(ties([value]), Lock.EXCLUSIVE, since)])
+        if self.nowait and Claim.TAKEN in claims:
+            raise row_is_locked(self.table)
+        return claims
+
+    def _table_of(self, row: Row) -> TableDesc:
+        return table_of(self.catalog, row[self.slots[0]]) if is_stand_in(self.table) else self.table
+
+    def keys(self, rows: Rows) -> list[bytes]:
+        """The rows' keys."""
+        catalog = self.catalog
+        if is_stand_in(self.table):
+            return [table_codec(catalog, self._table_of(row)).key_of(row[self.slots[1]]) for row in rows]
+        key_of = table_codec(catalog, self.table).primary_key_of_values
+        return [key_of([row[slot] for slot in self.slots]) for row in rows]
+
+
+class Claims(Operator):
+    """Rows that this transaction has locked."""
+
+    __slots__ = ("input", "targets", "wanted")
+
+    def __init__(
+        self,
+        input_: Operator,
+        targets: Sequence[Target],
+        *,
+        wanted: Callable[[Any, Sequence[Any], Any], Row] | None,
+    ) -> None:
+        self.input = input_
+        self.targets = targets
+        self.wanted = wanted
+
+    def _to_claim(self, x: ExecContext) -> list[Target]:
+        """The tables whose scans do not lock their rows themselves."""
+        return [
+            target for target in self.targets if not target.nowait or (x.txn is not None and x.txn.patient)
+        ]
+
+    def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        return super().batches(x) if self._to_claim(x) else self.input.batches(x)
+
+    async def collect(self, x: ExecContext) -> Rows:
+        if x.txn is None:
+            raise InternalError("rows are locked outside a read-write transaction")
+        if not (targets := self._to_claim(x)):
+            return await self.input.collect(x)
+        count = None
+        if self.wanted is not None:
+            bounds = self.wanted((), x.params, x.env)
+            count = None if None in bounds else sum(check_bound(value, "LIMIT") or 0 for value in bounds)
+        for _ in range(LOOKS_MAX):
+            rows, changed = await self._look(x, x.txn, targets, count)
+            if not changed or len(rows) == count:
+                break
+        return rows
+
+    async def _look(
+        self, x: ExecContext, txn: Txn, targets: list[Target], count: int | None
+    ) -> tuple[Rows, bool]:
+        """The rows that are locked now, and whether one of those that were chosen has changed meanwhile."""
+        view = txn.glance(at_once=True)
+        kept: Rows = []
+        changed = False
+        if count == 0:
+            return kept, changed
+        x = x.with_view(x.view)
+        x.unlocked = view
+        async for batch in self.input.batches(x):
+            at = 0
+            while at < len(batch):
+                size = AT_ONCE if count is None else min(AT_ONCE, count - len(kept))
+                rows = batch[at : at + size]
+                at += size
+                for target in targets:
+                    claims = await target.claim(txn, rows, view.timestamp)
+                    changed = changed or Claim.CHANGED in claims
+                    rows = [row for row, claim in zip(rows, claims, strict=True) if claim is Claim.OWN]
+                kept += rows
+                if len(kept) == count:
+                    return kept, changed
+        return kept, changed

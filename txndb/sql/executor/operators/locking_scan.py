@@ -1,0 +1,152 @@
+"""How the scan of a table that a locking clause names reads and locks its rows.
+
+| clause | locks the row | locks its ties (`lockitems.tie_of`) |
+|---|---|---|
+| FOR KEY SHARE | shared at SERIALIZABLE, as any read does | the primary key's shared, at READ COMMITTED |
+| FOR SHARE | shared | |
+| FOR NO KEY UPDATE, and UPDATE | exclusively | |
+| FOR UPDATE, DELETE, and an UPDATE that changes a key | exclusively | exclusively |
+
+The transaction knows the tie of a row's primary key. This module adds those of other keys that foreign keys refer to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import contextmanager
+
+from txndb.errors import InternalError, LockTimeoutError
+from txndb.ranges.lockitems import tie_of
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import parents_of, reshaper, table_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.table import IndexCodec, table_codec
+from txndb.sql.plan.physical import IndexScan
+from txndb.txn.api import KeyValue, Lock, ReadView, Txn
+
+TiesOf = Callable[[Sequence[bytes | None]], list[bytes]]
+"""Returns ties of stored rows."""
+
+
+def row_is_locked(table: TableDesc) -> LockTimeoutError:
+    """The error of NOWAIT."""
+    return LockTimeoutError(f'could not obtain lock on row in relation "{table.name}"')
+
+
+def referenced_ties(catalog: Catalog, table: TableDesc) -> TiesOf | None:
+    """The ties that children of this table's rows lock, other than the primary key's. None if there are none."""
+    keys: list[tuple[IndexCodec, Callable[[Row], Row]]] = []
+    above = table
+    while True:
+        codec = table_codec(catalog, above)
+        indexes = {
+            index.id: None
+            for child_id in above.referenced_by
+            for key in table_of(catalog, child_id).foreign_keys
+            if key.table_id == above.id and (index := above.referenced_index(key.referenced)) is not None
+        }
+        if above is table:
+            keys += [(codec.index_codec(one), tuple) for one in indexes if one != table.primary.id]
+        else:
+            keys += [(codec.index_codec(one), reshaper(table, above)) for one in indexes]
+        if not above.referenced_above:
+            break
+        (above,) = parents_of(catalog, above)
+    decode = table_codec(catalog, table).decode
+
+    def ties(values: Sequence[bytes | None]) -> list[bytes]:
+        rows = [decode(value) for value in values if value is not None]
+        return [
+            tie_of(index.unique_key(row))
+            for index, reshape in keys
+            for row in map(reshape, rows)
+            if None not in [row[position] for position in index.columns]
+        ]
+
+    return ties if keys else None
+
+
+class ScanLocking:
+    """Chooses the view that one scan reads from."""
+
+    def __init__(self, catalog: Catalog, scan: IndexScan) -> None:
+        self.table = scan.table
+        self.policy = scan.wait_policy
+        self.ties = referenced_ties(catalog.noting(None), scan.table) if scan.lock is Lock.UPDATE else None
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the statement's own view would not do."""
+        return self.policy != "BLOCK" or self.ties is not None
+
+    def context(self, x: ExecContext) -> ExecContext:
+        """The statement's context with the view for this scan."""
+        if x.txn is not None and (self.policy == "BLOCK" or (self.policy == "NOWAIT" and not x.txn.patient)):
+            return x.with_view(_LockingView(self, x.view, x.txn))
+        if x.unlocked is None:
+            raise InternalError("rows are chosen for a lock that no operator takes")
+        return x.with_view(x.unlocked)
+
+
+class LockingScan(Operator):
+    """A scan that reads from the view of its `ScanLocking`."""
+
+    __slots__ = ("input", "locking")
+
+    def __init__(self, input_: Operator, locking: ScanLocking) -> None:
+        self.input = input_
+        self.locking = locking
+
+    def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        return self.input.batches(self.locking.context(x))
+
+
+class _LockingView:
+    """A `ReadView` that applies NOWAIT to another one, and locks the referenced ties of the rows that it locks."""
+
+    def __init__(self, locking: ScanLocking, below: ReadView, txn: Txn) -> None:
+        self._locking = locking
+        self._below = below
+        self._txn = txn
+        self.may_digest = below.may_digest
+
+    @contextmanager
+    def _wait_policy(self) -> Iterator[None]:
+        if self._locking.policy == "BLOCK":
+            yield
+            return
+        try:
+            with self._txn.without_waiting():
+                yield
+        except LockTimeoutError:
+            raise row_is_locked(self._locking.table) from None
+
+    async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
+        with self._wait_policy():
+            values = await self._below.get(keys, lock)
+            if lock and self._locking.ties is not None:
+                await self._txn.lock(self._locking.ties(values))
+        return values
+
+    async def scan(
+        self,
+        start: bytes,
+        end: bytes,
+        *,
+        lock: Lock = Lock.SHARED,
+        limit: int = 0,
+        reverse: bool = False,
+        program: bytes = b"",
+    ) -> AsyncIterator[list[KeyValue]]:
+        pages = self._below.scan(start, end, lock=lock, limit=limit, reverse=reverse, program=program)
+        while True:
+            with self._wait_policy():
+                page = await anext(pages, None)
+                if page is None:
+                    return
+                if lock and self._locking.ties is not None:
+                    await self._txn.lock(self._locking.ties([value for _, value in page]))
+            yield page

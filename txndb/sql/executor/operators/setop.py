@@ -1,0 +1,88 @@
+"""INTERSECT and EXCEPT, also where the inputs do not fit into memory."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator
+from typing import Any
+
+from txndb.sql.executor.codegen import Batch
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.memory import Hold, Partitions, Ref, RowStore
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.sort import IN_TURN, merged, written
+
+
+class SetOperation(Operator):
+    """Emits the left rows that remain, in their order. Inputs beyond the budget are divided by key, and compared part
+    by part."""
+
+    __slots__ = ("all", "key", "left", "op", "right")
+
+    def __init__(self, op: str, every: bool, left: Operator, right: Operator, key: Batch) -> None:
+        self.op = op
+        self.all = every
+        self.left = left
+        self.right = right
+        self.key = key
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        with x.holding() as hold:
+            left, right = RowStore(hold), RowStore(hold)
+            await left.fill(self.left.batches(x), x.hold)
+            await right.fill(self.right.batches(x), x.hold)
+            if left.refs or right.refs:
+                lefts, rights = await self._divide(x, hold, left), await self._divide(x, hold, right)
+                hold.clear()
+                parts = zip(lefts, rights, strict=True)
+                runs = [
+                    await written(self._part(x, hold, mine, others), hold) for mine, others in parts if mine
+                ]
+                async for _, rows in merged(runs, IN_TURN):
+                    yield rows
+                return
+            counts = Counter[Any]()
+            async for batch in right.batches(PAUSE_ROWS):
+                counts.update(await x.call(self.key, batch))
+                await x.give_way(0)
+            async for batch in left.batches(PAUSE_ROWS):
+                pairs = zip(batch, await x.call(self.key, batch), strict=True)
+                if rows := [row for row, key in pairs if self._remains(key, counts)]:
+                    yield rows
+                await x.give_way(0)
+
+    def _remains(self, key: Any, counts: Counter[Any]) -> bool:
+        """Whether the next left row of this key is in the result. It uses up the right rows that it matches."""
+        count = counts.get(key, 0)
+        remains = bool(count) == (self.op == "INTERSECT")
+        if self.all and count:
+            counts[key] = count - 1
+        elif remains and not self.all:
+            counts[key] = int(not count)  # Its duplicates get the opposite answer.
+        return remains
+
+    async def _divide(self, x: ExecContext, hold: Hold, store: RowStore) -> list[list[Ref]]:
+        """Move the rows into parts, each row with its position and its key."""
+        parts = Partitions(hold)
+        turn = 0
+        async for batch in store.batches(PAUSE_ROWS):
+            for row, key in zip(batch, await x.call(self.key, batch), strict=True):
+                await parts.add(key, (turn, key, row))
+                turn += 1
+            await x.give_way(len(batch))
+        await parts.finish()
+        store.rows = []
+        return parts.refs
+
+    async def _part(
+        self, x: ExecContext, hold: Hold, lefts: list[Ref], rights: list[Ref]
+    ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
+        """The rows of one part that remain, with their positions."""
+        counts = Counter[Any]()
+        for ref in rights:
+            counts.update(key for _, key, _ in await hold.read(ref))
+            await x.give_way(PAUSE_ROWS)
+        for ref in lefts:
+            if kept := [(turn, row) for turn, key, row in await hold.read(ref) if self._remains(key, counts)]:
+                yield [[turn for turn, _ in kept]], [row for _, row in kept]
+            await x.give_way(PAUSE_ROWS)

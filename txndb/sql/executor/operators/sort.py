@@ -1,0 +1,377 @@
+"""Sorting without a long step: in memory while the budget lasts, in runs that are merged beyond it.
+
+In memory, rows are divided by their keys into shares of some thousand (a sample of the keys tells where), each of which
+is sorted by one call of some milliseconds. A share that is skipped is not sorted. Beyond the budget what is in memory
+is written to a scratch file as a sorted run.
+
+To merge runs, all rows below a common border are taken from every run and sorted together, which Python's sort does in
+little more than one comparison a row, for it finds the runs in them. Rows that equal the border go out run by run, so
+that the sort is stable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left, bisect_right
+from collections.abc import AsyncIterator, Callable, Sequence
+from heapq import nlargest, nsmallest
+from itertools import pairwise
+from typing import Any, Final
+
+from txndb.sql.executor.codegen import Batch, Row
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.memory import PART_ROWS, Hold, Ref
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.sizes import rows_bytes
+
+SHARE_ROWS: Final = 4096
+"""A share has about as many rows; twice as many are sorted by one call: some ten milliseconds, where there are two keys
+of text."""
+SAMPLES: Final = 16
+"""Keys looked at for each share."""
+SAMPLE_STRIDE: Final = 0x9E3779B1
+"""A prime that spreads the sample, whatever pattern the rows have."""
+MERGED_AT_ONCE: Final = 4096
+FREED_AT_ONCE: Final = 32_768
+KEY_BYTES: Final = 100
+"""A row's sort key in memory; its values are the row's."""
+Keys = list[list[Any]]
+"""Sort keys of some rows: a list for each pass."""
+
+
+class Reversed:
+    """Orders the other way round."""
+
+    __slots__ = ("value",)
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+    def __lt__(self, other: Reversed) -> bool:
+        less: bool = other.value < self.value
+        return less
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Reversed) and bool(self.value == other.value)
+
+    __hash__ = None  # type: ignore[assignment]
+
+
+class Order:
+    """How rows are sorted: by passes from the last to the first, each of which is (descending, NULLs first). Keys are
+    plain values, which Python compares several times as fast as tuples, and None for NULL."""
+
+    def __init__(self, passes: Sequence[tuple[bool, bool]]) -> None:
+        self.passes = tuple(passes)
+
+    def arrange(self, keys: Keys, count: int) -> list[int]:
+        """The places of so many rows in their order."""
+        order = list(range(count))
+        for values, (descending, nulls_first) in zip(reversed(keys), reversed(self.passes), strict=True):
+            if None in values:
+                null = (0 if nulls_first != descending else 2, 0)
+                values = [null if value is None else (1, value) for value in values]
+            order.sort(key=values.__getitem__, reverse=descending)
+        return order
+
+    def first(self, keys: Keys, rows: int, count: int) -> list[int]:
+        """The places of the first `count` rows."""
+        if len(keys) == 1 and count * 8 < rows and None not in keys[0]:
+            choose = nlargest if self.passes[0][0] else nsmallest
+            return choose(count, range(rows), key=keys[0].__getitem__)
+        return self.arrange(keys, rows)[:count]
+
+    def whole(self, keys: Keys, at: int) -> Any:
+        """One key for all passes."""
+        parts: list[Any] = []
+        for values, (descending, nulls_first) in zip(keys, self.passes, strict=True):
+            value = values[at]
+            if value is None:
+                parts += (0 if nulls_first else 2, 0)
+            else:
+                parts += (1, Reversed(value) if descending else value)
+        return parts
+
+    def before(self, keys: Keys, border: Any, low: int, high: int) -> int:
+        """Where the rows that are not less than the border begin."""
+        return bisect_left(range(high), border, low, high, key=lambda at: self.whole(keys, at))
+
+    def upto(self, keys: Keys, border: Any, low: int, high: int) -> int:
+        """Where the rows that are greater than the border begin."""
+        return bisect_right(range(high), border, low, high, key=lambda at: self.whole(keys, at))
+
+
+IN_TURN: Final = Order([(False, False)])
+"""By one number."""
+
+
+async def in_order(
+    order: Order, keys: Keys, places: Sequence[int], skip: int = 0
+) -> AsyncIterator[Sequence[int]]:
+    """These places of rows in the rows' order, in pieces of some milliseconds; without the first `skip`."""
+    if not keys:  # all are equal
+        for at in range(skip, len(places), SHARE_ROWS):
+            yield places[at : at + SHARE_ROWS]
+            await asyncio.sleep(0)
+        return
+    if len(places) <= 2 * SHARE_ROWS:
+        found = order.arrange([[values[i] for i in places] for values in keys], len(places))
+        yield [places[i] for i in found[skip:]]
+        return
+    rest = Order(order.passes[1:])
+    for share, equal in await _shares(order.passes[0], keys[0], places):
+        if len(share) <= skip:
+            skip -= len(share)
+            continue
+        sorting = in_order(rest, keys[1:], share, skip) if equal else in_order(order, keys, share, skip)
+        async for piece in sorting:
+            yield piece
+        await asyncio.sleep(0)
+        skip = 0
+
+
+async def _shares(
+    way: tuple[bool, bool], values: list[Any], places: Sequence[int]
+) -> list[tuple[list[int], bool]]:
+    """The places divided by the values there, in order, each with whether all its values are equal. Those that equal a
+    border are a share of their own, so that each share is smaller than the whole."""
+    count = len(places)
+    looked_at = [values[places[i * SAMPLE_STRIDE % count]] for i in range(SAMPLES * (count // SHARE_ROWS))]
+    sample = sorted([value for value in looked_at if value is not None])[SAMPLES // 2 :: SAMPLES]
+    borders = sample[:1] + [value for before, value in pairwise(sample) if before < value]
+    shares: list[list[int]] = [[] for _ in range(2 * len(borders) + 1)]
+    nulls: list[int] = []
+    border = [*borders, None].__getitem__
+    for at in range(0, count, SHARE_ROWS):
+        for place in places[at : at + SHARE_ROWS]:
+            value = values[place]
+            if value is None:
+                nulls.append(place)
+            else:
+                number = bisect_left(borders, value)
+                shares[2 * number + (border(number) == value)].append(place)
+        await asyncio.sleep(0)
+    divided = [(share, number % 2 == 1) for number, share in enumerate(shares)]
+    descending, nulls_first = way
+    if descending:
+        divided.reverse()
+    divided.insert(0 if nulls_first else len(divided), (nulls, True))
+    return divided
+
+
+class Run:
+    """Sorted rows: a window of them in memory, the rest there too, or in the scratch file."""
+
+    __slots__ = ("at", "hold", "keys", "refs", "rows")
+
+    def __init__(
+        self, keys: Keys, rows: Rows, hold: Hold | None = None, refs: list[Ref] | None = None
+    ) -> None:
+        self.keys = keys
+        self.rows = rows
+        self.hold = hold
+        self.refs = refs or []
+        """Parts that follow, the last first."""
+        self.at = 0
+
+    async def fill(self) -> bool:
+        """Have a row at hand, if there is one more."""
+        if self.at < len(self.rows):
+            return True
+        if not self.refs:
+            return False
+        assert self.hold is not None
+        self.keys, self.rows = await self.hold.read(self.refs.pop())
+        self.at = 0
+        return True
+
+
+async def merged(runs: list[Run], order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
+    """The rows of all runs in order, and their keys, in pieces of some milliseconds."""
+    while runs := [run for run in runs if await run.fill()]:
+        if len(runs) == 1:
+            run = runs[0]
+            end = min(run.at + MERGED_AT_ONCE, len(run.rows))
+            yield [keys[run.at : end] for keys in run.keys], run.rows[run.at : end]
+            run.at = end
+            await asyncio.sleep(0)
+            continue
+        window = max(64, MERGED_AT_ONCE // len(runs))
+        border = min([order.whole(run.keys, min(run.at + window, len(run.rows)) - 1) for run in runs])
+        keys: Keys = [[] for _ in order.passes]
+        rows: Rows = []
+        for run in runs:
+            end = order.before(run.keys, border, run.at, len(run.rows))
+            for taken, given in zip(keys, run.keys, strict=True):
+                taken += given[run.at : end]
+            rows += run.rows[run.at : end]
+            run.at = end
+        if rows:
+            places = order.arrange(keys, len(rows))
+            yield [[values[i] for i in places] for values in keys], [rows[i] for i in places]
+            await asyncio.sleep(0)
+        async for piece in _equal(runs, border, order):
+            yield piece
+
+
+async def _equal(runs: list[Run], border: Any, order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
+    """The rows that equal the border, run by run."""
+    for run in runs:
+        while await run.fill():
+            end = order.upto(run.keys, border, run.at, len(run.rows))
+            end = min(end, run.at + MERGED_AT_ONCE)
+            if end == run.at:
+                break
+            yield [keys[run.at : end] for keys in run.keys], run.rows[run.at : end]
+            run.at = end
+            await asyncio.sleep(0)
+
+
+async def written(pieces: AsyncIterator[tuple[Keys, Rows]], hold: Hold) -> Run:
+    """Sorted pieces as a run in the scratch file."""
+    refs: list[Ref] = []
+    async for keys, rows in pieces:
+        step = max(1, min(PART_ROWS, PART_ROWS * PART_ROWS * len(rows) // max(1, rows_bytes(rows))))
+        for at in range(0, len(rows), step):
+            refs.append(await hold.write(([k[at : at + step] for k in keys], rows[at : at + step])))
+    refs.reverse()
+    return Run([[] for _ in range(1)], [], hold, refs)
+
+
+def _size(rows: Rows) -> int:
+    """The memory of rows and their keys."""
+    return rows_bytes(rows) + KEY_BYTES * len(rows)
+
+
+class Held:
+    """Rows in memory with their sort keys."""
+
+    __slots__ = ("keys", "order", "rows")
+
+    def __init__(self, order: Order) -> None:
+        self.order = order
+        self.keys: Keys = [[] for _ in order.passes]
+        self.rows: Rows = []
+
+    def add(self, keys: Keys, rows: Rows) -> None:
+        """Some more."""
+        for mine, more in zip(self.keys, keys, strict=True):
+            mine += more
+        self.rows += rows
+
+    def cut(self, count: int) -> None:
+        """Keep the first `count` in order."""
+        rows = self.rows
+        places = self.order.first(self.keys, len(rows), count)
+        self.keys = [[values[i] for i in places] for values in self.keys]
+        self.rows = [rows[i] for i in places]
+
+    async def pieces(self) -> AsyncIterator[tuple[Keys, Rows]]:
+        """All in order."""
+        rows = self.rows
+        async for places in in_order(self.order, self.keys, range(len(rows))):
+            yield [[values[i] for i in places] for values in self.keys], [rows[i] for i in places]
+
+    async def written(self, hold: Hold) -> Run:
+        """All in order in the scratch file, and gone from here."""
+        run = await written(self.pieces(), hold)
+        await self.let_go()
+        hold.clear()
+        return run
+
+    async def let_go(self) -> None:
+        """Forget the rows, not all at once: to free a million takes long."""
+        while len(self.rows) > FREED_AT_ONCE:
+            for values in (self.rows, *self.keys):
+                del values[-FREED_AT_ONCE:]
+            await asyncio.sleep(0)
+        self.rows, self.keys = [], [[] for _ in self.keys]
+
+
+class Sort(Operator):
+    """Stable sort; with `wanted` only the first rows, their sum in number, are given."""
+
+    __slots__ = ("input", "keys", "order", "wanted")
+
+    def __init__(
+        self,
+        input_: Operator,
+        keys: list[Batch],
+        order: Order,
+        wanted: Callable[[Any, Sequence[Any], Any], Row] | None,
+    ) -> None:
+        self.input = input_
+        self.keys = keys
+        self.order = order
+        self.wanted = wanted
+
+    def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        return self.after(x, 0)
+
+    async def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
+        count = None
+        if self.wanted is not None:
+            bounds = self.wanted((), x.params, x.env)
+            count = None if None in bounds else max(0, sum(bounds))
+        with x.holding() as hold:
+            held = Held(self.order)
+            try:
+                files = await self._read(x, held, hold, count)
+                rows = held.rows
+                if not files and len(rows) <= 2 * SHARE_ROWS:  # mostly
+                    places = self.order.first(held.keys, len(rows), len(rows) if count is None else count)
+                    if skip < len(places):
+                        yield [rows[i] for i in places[skip:]]
+                    return
+                left = None if count is None else max(0, count - skip)
+                async for rows in self._sorted(held, files, skip):
+                    if left is not None:
+                        rows = rows[:left]
+                        left -= len(rows)
+                    if rows:
+                        yield rows
+                    if left == 0:
+                        return
+            finally:
+                if len(held.rows) > FREED_AT_ONCE:
+                    await held.let_go()
+
+    async def _read(self, x: ExecContext, held: Held, hold: Hold, count: int | None) -> list[Run]:
+        """All rows: into memory, or into runs in the scratch file, which are given."""
+        few = count if count is not None and count <= SHARE_ROWS else None
+        files: list[Run] = []
+        unmeasured: Rows = []
+        async for batch in self.input.batches(x):
+            first = not held.rows and not files
+            for at in range(0, len(batch), SHARE_ROWS):
+                rows = batch[at : at + SHARE_ROWS] if len(batch) > SHARE_ROWS else batch
+                held.add([await x.call(make, rows) for make in self.keys], rows)
+                if len(batch) > SHARE_ROWS:
+                    await asyncio.sleep(0)
+                if few is not None and len(held.rows) >= 2 * SHARE_ROWS:
+                    held.cut(few)
+            if first:  # mostly the only one
+                unmeasured = batch
+                continue
+            if few is not None:
+                hold.clear()
+                size = _size(held.rows)
+            else:
+                size = _size(unmeasured) + _size(batch)
+                unmeasured = []
+            if hold.add(size):
+                files.append(await held.written(hold))
+        if files and held.rows:
+            files.append(await held.written(hold))
+        return files
+
+    async def _sorted(self, held: Held, files: list[Run], skip: int) -> AsyncIterator[Rows]:
+        rows = held.rows
+        if not files:
+            async for places in in_order(self.order, held.keys, range(len(rows)), skip):
+                yield [rows[i] for i in places]
+            return
+        async for _, rows in merged(files, self.order):
+            if skip < len(rows):
+                yield rows[skip:]
+            skip = max(0, skip - len(rows))

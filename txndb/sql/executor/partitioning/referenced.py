@@ -1,0 +1,30 @@
+"""Where a partitioned table keeps a row that a foreign key refers to.
+
+A unique key has the columns of all partition keys below it, so its values alone lead to the partition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import shown_columns, table_of
+from txndb.sql.catalog.partition_bounds import division_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.table import table_codec
+
+
+def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Any]) -> bytes | None:
+    """The key in a partition's unique index for these values by name; None if no partition takes them."""
+    while table.strategy:
+        found = division_of(catalog, table).find([values[part.column] for part in table.partition_key])
+        if not found:
+            return None
+        table = table_of(catalog, found)
+    columns = shown_columns(table)
+    row = {columns[name].position: value for name, value in values.items()}
+    index = table.referenced_index(row)
+    assert index is not None
+    codec = table_codec(catalog, table)
+    return codec.index_codec(index.id).unique_key([row.get(position) for position in range(codec.width)])

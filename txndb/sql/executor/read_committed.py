@@ -1,0 +1,132 @@
+"""READ COMMITTED: each statement reads a snapshot of its own, and locks only the rows that it changes or asks to lock.
+
+Those are chosen at the snapshot, then locked. If one has changed in between, the choice is made again at a later
+snapshot, with the locks kept; so the statement does what it would have done had it begun then. Unique keys and foreign
+keys are checked under locks at every level.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from typing import Any, Final
+
+from txndb.errors import InternalError
+from txndb.ranges.lockitems import tie_of
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.statement_snapshot import Frozen
+from txndb.txn.api import KeyValue, Lock, Txn
+
+KeysOf = Callable[[Rows], list[bytes]]
+_STRONGEST_FIRST: Final = sorted(Lock, reverse=True)[:-1]
+
+
+class StatementView:
+    """A statement's snapshot, with the transaction's own writes over it."""
+
+    def __init__(self, txn: Txn) -> None:
+        self.txn = txn
+        self._glance = txn.glance(at_once=True)
+        self._wanted: dict[Lock, dict[bytes, bytes]] | None = None
+        """While rows are chosen: what was read with a lock."""
+
+    async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
+        """Values at `keys`."""
+        values = await self._glance.get(keys)
+        if lock:
+            self._want(
+                [(key, value) for key, value in zip(keys, values, strict=True) if value is not None], lock
+            )
+        return values
+
+    async def scan(
+        self,
+        start: bytes,
+        end: bytes,
+        *,
+        lock: Lock = Lock.NONE,
+        limit: int = 0,
+        reverse: bool = False,
+        program: bytes = b"",
+    ) -> AsyncIterator[list[KeyValue]]:
+        """Pairs in [start, end)."""
+        async for pairs in self._glance.scan(start, end, limit=limit, reverse=reverse, program=program):
+            if lock:
+                self._want(pairs, lock)
+            yield pairs
+
+    def may_digest(self, start: bytes, end: bytes) -> bool:
+        """Where the transaction has not written."""
+        return self._glance.may_digest(start, end)
+
+    def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
+        if self._wanted is None:
+            raise InternalError("rows are read with a lock that nobody takes")
+        self._wanted[lock].update(pairs)
+
+    async def choose(self, read: Callable[[], Awaitable[Rows]], keys_of: KeysOf | None = None) -> Rows:
+        """What `read` gives when all that it reads with a lock is locked and unchanged. With `keys_of`, only the rows
+        that it gives are locked."""
+        txn, outer = self.txn, self._wanted
+        mark = txn.savepoint()
+        held: dict[Lock, set[bytes]] = {lock: set() for lock in _STRONGEST_FIRST}
+        try:
+            while True:
+                wanted = self._wanted = {lock: {} for lock in held}
+                rows = await read()
+                same = True
+                for lock, seen in wanted.items():
+                    for keys in _pages(rows, keys_of) if keys_of and seen else _pages(list(seen), list):
+                        keys = [key for key in keys if key not in held[lock]]
+                        # By their values: where a clock is wrong, a timestamp may not tell (rule T5).
+                        same &= await self._locked(keys, lock) == list(map(seen.get, keys))
+                        held[lock].update(keys)
+                if same and txn.newest_locked <= (self._glance.timestamp or 0):
+                    return rows
+                txn.rollback_to(mark)  # functions may have written
+                self._glance = txn.glance(at_once=True)
+        finally:
+            self._wanted = outer
+
+    async def _locked(self, keys: list[bytes], lock: Lock) -> list[bytes | None]:
+        """Lock rows, and return their newest values."""
+        if lock is not Lock.KEY_SHARE:
+            return await self.txn.get(keys, lock)
+        await self.txn.get([tie_of(key) for key in keys], Lock.SHARED)
+        return await self.txn.glance(at_once=True).get(keys)
+
+
+def _pages(items: list[Any], keys_of: Callable[[list[Any]], list[bytes]]) -> Iterator[list[bytes]]:
+    return (keys_of(items[first : first + PAUSE_ROWS]) for first in range(0, len(items), PAUSE_ROWS))
+
+
+class Chosen(Operator):
+    """Rows that are read with locks. At the other levels reading takes them, and this adds nothing."""
+
+    __slots__ = ("input", "keys_of")
+
+    def __init__(self, input_: Operator, keys_of: KeysOf | None) -> None:
+        self.input = input_
+        self.keys_of = keys_of
+
+    async def collect(self, x: ExecContext) -> Rows:
+        view = x.view.below if type(x.view) is Frozen else x.view
+        if type(view) is not StatementView:
+            return await self.input.collect(x)
+        before = dict(x.shared)
+
+        def read() -> Awaitable[Rows]:
+            x.shared.clear()  # common tables are of the snapshot too
+            x.shared.update(before)
+            for statement in x.env.routines.nesting.running[-1:]:
+                statement.subqueries.clear()
+            return self.input.collect(x)
+
+        if view is x.view:
+            return await view.choose(read, self.keys_of)
+        with x.env.routines.nesting.savepoint() as undo:  # functions do more than write rows
+            return await view.choose(lambda: undo() or read(), self.keys_of)
+
+    def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        view = x.view.below if type(x.view) is Frozen else x.view
+        return super().batches(x) if type(view) is StatementView else self.input.batches(x)

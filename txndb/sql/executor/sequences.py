@@ -1,0 +1,162 @@
+"""The SQL functions of sequences, and what a session remembers of them.
+
+As in PostgreSQL, a sequence is not transactional and has gaps. Values come from the node's `SequenceCache`. A function
+that has to wait for it does so in place (`sql.bridge`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.bridge import wait
+from txndb.sql.catalog.acl.lists import SELECT, UPDATE, USAGE
+from txndb.sql.catalog.descriptors import SequenceDesc
+from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, SessionInfo
+from txndb.sql.executor.sequence_cache import BLOCK_NUMBERS, Counter, SequenceCache
+
+__all__ = ["BLOCK_NUMBERS", "SequenceState", "sequence_functions"]
+
+
+class SequenceState:
+    """A session's access to sequences, and what currval() and lastval() answer."""
+
+    def __init__(self, cache: SequenceCache, info: SessionInfo) -> None:
+        self.cache = cache
+        self._info = info
+        self.current: dict[int, int] = {}
+        self.last: int | None = None
+        """The sequence that was drawn from last."""
+
+    def next_rowid(self, floor: int = 0) -> int:
+        """The next hidden row id, which is at least `floor`."""
+        return self.cache.cached_rowid(floor) or wait(self.cache.next_rowid(floor))
+
+    def nextval(self, sequence: SequenceDesc) -> int:
+        """nextval()."""
+        value = self.cache.cached_value(sequence)
+        if value is None:
+            value = wait(self.cache.next_value(sequence, self._committed(sequence)))
+        self.current[sequence.id] = value
+        self.last = sequence.id
+        return value
+
+    def _committed(self, sequence: SequenceDesc) -> SequenceDesc:
+        """The sequence as other sessions see it: the running transaction may have altered it."""
+        base = self._info.running.base if self._info.running is not None else None
+        found = base.descriptors.get(sequence.id) if base is not None else None
+        return found if isinstance(found, SequenceDesc) else sequence
+
+    def follow_restart(self, old_id: int, new_id: int) -> None:
+        """RESTART gives a sequence a new id. That does not change currval()."""
+        if old_id in self.current:
+            self.current[new_id] = self.current[old_id]
+
+    def reset(self) -> None:
+        """DISCARD SEQUENCES."""
+        self.current.clear()
+        self.last = None
+
+
+def _sequence(context: CatalogContext, oid: int, any_of: str = SELECT + USAGE) -> SequenceDesc:
+    found = by_oid(context, oid)
+    if not isinstance(found, SequenceDesc):
+        name = getattr(found, "name", None)
+        if name is None:
+            raise sql_error("42P01", f"could not open relation with OID {oid}")
+        raise sql_error("42809", f'"{name}" is not a sequence')
+    context.must_have(found, any_of)
+    return found
+
+
+def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
+    sequence, info = _sequence(context, oid, UPDATE + USAGE * (function == "nextval")), context.info
+    if info.parameters is not None and info.parameters.show("transaction_read_only") == "on":
+        temporary = context.catalog.schema(info.temporary, info.database_id)
+        if temporary is None or temporary.id != sequence.schema_id:
+            raise sql_error("25006", f"cannot execute {function}() in a read-only transaction")
+    if info.running is not None:
+        info.running.uses_sequences = True
+    return sequence
+
+
+def _nextval(context: CatalogContext, oid: int) -> int:
+    return _state(context).nextval(_writable(context, oid, "nextval"))
+
+
+def _currval(context: CatalogContext, oid: int) -> int:
+    sequence = _sequence(context, oid)
+    value = _state(context).current.get(sequence.id)
+    if value is None:
+        raise sql_error("55000", f'currval of sequence "{sequence.name}" is not yet defined in this session')
+    return value
+
+
+def _lastval(context: CatalogContext) -> int:
+    state = _state(context)
+    value = None if state.last is None else state.current[state.last]
+    if value is None:
+        raise sql_error("55000", "lastval is not yet defined in this session")
+    if isinstance(last := context.catalog.by_id(state.last or 0), SequenceDesc):
+        context.must_have(last, SELECT + USAGE)
+    return value
+
+
+def _counter(context: CatalogContext, oid: int) -> Counter:
+    (counter,) = wait(_state(context).cache.read([_sequence(context, oid)]))
+    return counter
+
+
+def _last_value(context: CatalogContext, oid: int) -> int | None:
+    counter = _counter(context, oid)
+    return counter.last_value if counter.is_called else None
+
+
+def _setval(context: CatalogContext, oid: int, value: int) -> int:
+    return _setval_called(context, oid, value, True)
+
+
+def _setval_called(context: CatalogContext, oid: int, value: int, called: bool) -> int:
+    sequence = _writable(context, oid, "setval")
+    if not sequence.lowest <= value <= sequence.max_value:
+        raise _out_of_bounds(sequence, value)
+    state = _state(context)
+    wait(state.cache.set(sequence, (value, called)))
+    if called:
+        state.current[sequence.id] = value
+    return value
+
+
+def _out_of_bounds(sequence: SequenceDesc, value: int) -> SqlError:
+    return sql_error(
+        "22003",
+        f'setval: value {value} is out of bounds for sequence "{sequence.name}" '
+        f"({sequence.lowest}..{sequence.max_value})",
+    )
+
+
+def _state(context: CatalogContext) -> SequenceState:
+    state: Any = context.sequences
+    assert isinstance(state, SequenceState)
+    return state
+
+
+def sequence_functions() -> list[CatalogFunction]:
+    """nextval, currval, lastval, setval, and the functions that read a counter."""
+    regclass, int8, boolean = 2205, 20, 16
+    rows: list[tuple[str, tuple[int, ...], Callable[..., Any]]] = [
+        ("nextval", (regclass,), _nextval),
+        ("currval", (regclass,), _currval),
+        ("lastval", (), _lastval),
+        ("setval", (regclass, int8), _setval),
+        ("setval", (regclass, int8, boolean), _setval_called),
+        ("pg_sequence_last_value", (regclass,), _last_value),
+        ("pg_sequence_next", (26,), lambda *a: _counter(*a).last_value),
+    ]
+    made = [CatalogFunction(name, args, int8, fn, volatile=True) for name, args, fn in rows]
+    called = CatalogFunction(
+        "pg_sequence_called", (26,), boolean, lambda *a: _counter(*a).is_called, volatile=True
+    )
+    return [*made, called]

@@ -1,0 +1,134 @@
+"""The tables as they were when a statement began, while it, its functions and its triggers write to them.
+
+A transaction reads its own writes. A statement must not: it would find again the rows that it has made. Most read all
+before they write. For the others every writer of rows tells the statements that are running (`Frozen.note`), and those
+read through what the rows were before.
+
+Invariants:
+1. `_before` has, for each key that was written since the beginning, what was there first; so it stays right when a
+   savepoint takes the write back.
+2. What is noted is encoded only when its table is read.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from txndb.encoding.keys import index_prefix
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.scan_spec import program_compiler
+from txndb.sql.executor.table import TableCodec
+from txndb.sql.executor.writer import row_writes
+from txndb.txn.api import KeyValue, Lock, ReadView
+from txndb.txn.keyorder import KeyOrder
+
+
+class Frozen:
+    """A `ReadView` over another one."""
+
+    def __init__(self, view: ReadView, owner: object) -> None:
+        self.below = view
+        self._owner = owner
+        self._noted: dict[tuple[bytes, ...], list[tuple[TableCodec, Sequence[Any], Sequence[Any], bool]]] = {}
+        """By the prefixes of a table's indexes."""
+        self._before: dict[bytes, bytes | None] = {}
+        self._own: set[bytes] = set()
+        self._order = KeyOrder()
+        self._compile = program_compiler()
+        self.tables: set[int] = set()
+        """The ids of those that other statements have written."""
+
+    def note(self, codec: TableCodec, old: Sequence[Any], new: Sequence[Any], writer: object) -> None:
+        """Rows went and came."""
+        prefixes = (
+            codec.primary.prefix,
+            *[index_prefix(codec.table.id, index.id) for index in codec.table.indexes],
+        )
+        self._noted.setdefault(prefixes, []).append((codec, old, new, writer is self._owner))
+        if writer is not self._owner:
+            self.tables.add(codec.table.id)
+
+    def _catch_up(self, key: bytes) -> None:
+        for prefixes in [prefixes for prefixes in self._noted if key.startswith(prefixes)]:
+            for codec, old, new, own in self._noted.pop(prefixes):
+                for at, row in enumerate((*old, *new)):
+                    terms = [pair for index in codec.inverted for pair in index.keys(row).items()]
+                    self._keep(row_writes(codec, row[: codec.width]) + terms, existed=at < len(old), own=own)
+
+    def _keep(self, writes: list[tuple[bytes, bytes]], *, existed: bool, own: bool) -> None:
+        if own:
+            self._own.add(writes[0][0])
+        for key, value in writes:
+            if key not in self._before:
+                self._before[key] = value if existed else None
+                self._order.add(key)
+
+    def is_own(self, key: bytes) -> bool:
+        """Whether the statement itself has written the row of that key."""
+        self._catch_up(key)
+        return key in self._own
+
+    def was_written(self, key: bytes) -> bool:
+        """Whether anything has, be it undone since."""
+        self._catch_up(key)
+        return key in self._before
+
+    async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
+        """Of one table."""
+        values = await self.below.get(keys, lock)
+        if keys:
+            self._catch_up(keys[0])
+        return [self._before.get(key, value) for key, value in zip(keys, values, strict=True)]
+
+    async def scan(
+        self,
+        start: bytes,
+        end: bytes,
+        *,
+        lock: Lock = Lock.SHARED,
+        limit: int = 0,
+        reverse: bool = False,
+        program: bytes = b"",
+    ) -> AsyncIterator[list[KeyValue]]:
+        """Page by page, each asked for anew: its reader may have written meanwhile."""
+        left, table = limit or sys.maxsize, start
+        while left and start < end:
+            wanted = min(left, PAUSE_ROWS)
+            pages = self.below.scan(start, end, lock=lock, limit=wanted, reverse=reverse, program=program)
+            found = [pair async for page in pages for pair in page]
+            low, high = start, end
+            if len(found) == wanted:
+                low, high = (found[-1][0], end) if reverse else (start, found[-1][0] + b"\0")
+            start, end = (start, low) if reverse else (high, end)
+            self._catch_up(table)
+            if changed := self._order.between(low, high):
+                found = sorted(self._restored(found, changed, program), reverse=reverse)[:left]
+            left -= len(found)
+            if found:
+                yield found
+
+    def _restored(self, found: list[KeyValue], changed: list[bytes], program: bytes) -> Iterator[KeyValue]:
+        passes: Any = self._compile(program) if program else bool
+        yield from (pair for pair in found if pair[0] not in self._before)
+        for key in changed:
+            value = self._before[key]
+            if value is not None and (not program or passes(value)):
+                yield key, value
+
+    def may_digest(self, start: bytes, end: bytes) -> bool:
+        """No: a write may come between two pages."""
+        return False
+
+
+@contextmanager
+def watching(x: ExecContext) -> Iterator[Frozen]:
+    """What the statement's view shows now, for as long as this lasts."""
+    frozen, watchers = Frozen(x.view, x.work), x.env.routines.watchers
+    watchers.append(frozen)
+    try:
+        yield frozen
+    finally:
+        watchers.remove(frozen)

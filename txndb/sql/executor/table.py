@@ -1,0 +1,263 @@
+"""How a table's rows and index entries are stored: codecs made once per table descriptor.
+
+Primary entries: key = index prefix + primary key columns, value = the whole row (every position). Secondary entries:
+key = index prefix + indexed columns (+ the primary key, if the index is not unique or an indexed column is NULL and
+NULLs are distinct), value = an entry row of the indexed columns and the other primary key columns, so that it can
+be filtered and covered by one decode, without parsing keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from operator import itemgetter
+from typing import Any
+
+from txndb.encoding.keys import (
+    NULL,
+    NULL_DESC,
+    Form,
+    index_prefix,
+    key_encoder,
+    keys_encoder,
+    prefix_end,
+)
+from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
+from txndb.sql import types
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.composites import with_composites
+from txndb.sql.executor.inverted import InvertedCodec
+from txndb.sql.optimizer.access_paths import stored_positions
+from txndb.sql.types.core import SqlType, type_by_oid
+from txndb.sql.types.ordering import key_form
+
+Row = tuple[Any, ...]
+
+
+def column_type(column: ColumnDesc) -> SqlType:
+    """A column's type with its modifier."""
+    return type_by_oid(column.type_oid).with_typmod(column.typmod)
+
+
+def _strip(value: str | None) -> str | None:
+    return None if value is None else value.rstrip(" ")
+
+
+class IndexCodec:
+    """Keys and entries of one index."""
+
+    __slots__ = (
+        "columns",
+        "decode",
+        "decode_page",
+        "descending",
+        "encode_entry",
+        "end",
+        "entry_values",
+        "forms",
+        "full_key",
+        "full_keys",
+        "id",
+        "index",
+        "keyed",
+        "kinds",
+        "nulls_distinct",
+        "pack",
+        "pads",
+        "pk_slots",
+        "prefix",
+        "primary",
+        "start",
+        "stored",
+        "unique",
+        "unique_key",
+        "unique_keys",
+        "where",
+        "written",
+    )
+
+    def __init__(
+        self,
+        table: TableDesc,
+        index: IndexDesc,
+        kinds: Sequence[str],
+        pads: frozenset[int],
+        formed: Mapping[int, tuple[str, Form]],
+    ) -> None:
+        self.index = index
+        self.id = index.id
+        self.primary = index.id == table.primary.id
+        self.unique = index.unique or self.primary
+        self.nulls_distinct = index.nulls_distinct
+        self.columns = index.columns
+        self.where = index.where
+        self.keyed = index.columns if index.where < 0 else (*index.columns, index.where)
+        """The columns that decide on a row's key."""
+        self.descending = index.descending
+        self.prefix = index_prefix(table.id, index.id)
+        self.start, self.end = self.prefix, prefix_end(self.prefix)
+        key_kinds = [formed[p][0] if p in formed else kind for p, kind in enumerate(kinds)]
+        forms = [formed[p][1] if p in formed else None for p in range(len(kinds))]
+        self.kinds = tuple(key_kinds[p] for p in index.columns)
+        self.forms = tuple(forms[p] for p in index.columns)
+        self.pads = tuple(p in pads for p in index.columns)
+        pk = table.primary.columns
+        full = (*index.columns, *pk)
+        directions = (*index.descending, *(False for _ in pk))
+        full_kinds, full_pads = [key_kinds[p] for p in full], [p in pads for p in full]
+        taken: dict[str, Any] = {"positions": full, "padded": full_pads, "forms": [forms[p] for p in full]}
+        self.full_key = key_encoder(full_kinds, directions, self.prefix, **taken)
+        """Of a row: the indexed columns and the primary key's."""
+        self.full_keys = keys_encoder(full_kinds, directions, self.prefix, **taken)
+        taken = {"positions": index.columns, "padded": self.pads, "forms": self.forms}
+        self.unique_key = key_encoder(self.kinds, self.descending, self.prefix, **taken)
+        """Of a row: the indexed columns."""
+        self.unique_keys = keys_encoder(self.kinds, self.descending, self.prefix, **taken)
+        """Of many rows."""
+        self.stored = stored_positions(table, index)
+        self.written = self.stored if index.where < 0 else (*self.stored, index.where)
+        """The columns that decide on a row's entry."""
+        stored = [kinds[p] for p in self.stored]
+        self.encode_entry, self.decode = with_composites(
+            enumerate(map(table.column_at, self.stored)), row_codec(stored)
+        )
+        self.pack = pack_row if all(map(is_plain, stored)) else self.encode_entry
+        self.decode_page = page_decoder(stored, self.decode)
+        self.entry_values = _taker(self.stored)
+        self.pk_slots = tuple(self.stored.index(p) for p in pk)
+
+    def encoder(self, count: int) -> Callable[[Sequence[Any]], bytes]:
+        """An encoder of the first `count` key columns."""
+        return key_encoder(self.kinds[:count], self.descending[:count], self.prefix)
+
+    def normalize(self, values: Sequence[Any]) -> Sequence[Any]:
+        """Values as they are keyed: CHAR(n) without its padding, others in their key's form."""
+        if True in self.pads:
+            values = [_strip(v) if p else v for v, p in zip(values, self.pads, strict=False)]
+        if self.formed:
+            pairs = zip(values, self.forms, strict=False)
+            values = [v if v is None or form is None else form(v) for v, form in pairs]
+        return values
+
+    def normalize_at(self, at: int, value: Any) -> Any:
+        """One value, which is not NULL, as the key column at that place holds it."""
+        value, form = _strip(value) if self.pads[at] else value, self.forms[at]
+        return value if form is None else form(value)
+
+    @property
+    def formed(self) -> bool:
+        """Whether keys hold something else than the values themselves."""
+        return any(self.forms)
+
+    def is_alone(self, row: Sequence[Any]) -> bool:
+        """Whether no other row may have this one's key."""
+        return (
+            self.unique
+            and (self.where < 0 or row[self.where] is True)
+            and (not self.nulls_distinct or None not in [row[p] for p in self.columns])
+        )
+
+    def holds(self, row: Sequence[Any]) -> bool:
+        """Whether the row has an entry: a partial index is only for some."""
+        return self.where < 0 or row[self.where] is True
+
+    def null_bound(self, position: int) -> bytes:
+        """The NULL element of a key column."""
+        return NULL_DESC if self.descending[position] else NULL
+
+
+class TableCodec:
+    """Everything needed to read and write a table's rows."""
+
+    __slots__ = (
+        "decode",
+        "decode_page",
+        "encode",
+        "inverted",
+        "key_of",
+        "kinds",
+        "missing",
+        "pads",
+        "primary",
+        "primary_key_of_values",
+        "secondary",
+        "table",
+        "types",
+        "width",
+    )
+
+    def __init__(self, table: TableDesc) -> None:
+        self.table = table
+        self.width = table.next_position
+        kinds = ["dropped"] * self.width
+        missing: list[Any] = [None] * self.width
+        self.types: list[SqlType | None] = [None] * self.width
+        pads: set[int] = set()
+        formed: dict[int, tuple[str, Form]] = {}
+        for column in table.columns:
+            type_ = column_type(column)
+            kinds[column.position] = type_.row_kind
+            self.types[column.position] = type_
+            if column.missing is not None:
+                missing[column.position] = types.parse_text(type_, column.missing)
+            if type_.oid == 1042:
+                pads.add(column.position)
+            elif (found := key_form(type_)) is not None:
+                formed[column.position] = found
+        self.kinds = tuple(kinds)
+        self.missing = tuple(missing)
+        self.pads = frozenset(pads)
+        self.encode, self.decode = with_composites(
+            [(c.position, c) for c in table.columns], row_codec(kinds, missing)
+        )
+        self.decode_page = page_decoder(kinds, self.decode)
+        self.primary = IndexCodec(table, table.primary, kinds, self.pads, formed)
+        self.secondary = tuple(
+            IndexCodec(table, index, kinds, self.pads, formed) for index in table.indexes if not index.classes
+        )
+        encode = self.primary.encoder(len(table.primary.columns))
+        normalize = self.primary.normalize if any(self.primary.pads) or self.primary.formed else None
+        self.primary_key_of_values = (
+            encode if normalize is None else (lambda values, e=encode, n=normalize: e(n(values)))
+        )
+        self.key_of = self.primary.unique_key
+        self.inverted = tuple(InvertedCodec(table, i, self.key_of) for i in table.indexes if i.classes)
+
+    def entry(self, codec: IndexCodec, row: Sequence[Any]) -> tuple[bytes, bytes]:
+        """A secondary index's (key, value) for a row."""
+        key = codec.unique_key(row) if codec.is_alone(row) else codec.full_key(row)
+        return key, codec.encode_entry(codec.entry_values(row))
+
+    def entries(self, codec: IndexCodec, rows: Sequence[Sequence[Any]]) -> list[tuple[bytes, bytes]]:
+        """`entry` of each row; all of them are in the index."""
+        if not codec.unique:
+            keys = codec.full_keys(rows)
+        elif codec.nulls_distinct and any(None in [row[p] for row in rows] for p in codec.columns):
+            return [self.entry(codec, row) for row in rows]
+        else:
+            keys = codec.unique_keys(rows)
+        return list(zip(keys, map(codec.pack, map(codec.entry_values, rows)), strict=True))
+
+    def index_codec(self, index_id: int) -> IndexCodec:
+        """The codec of one index."""
+        if index_id == self.primary.id:
+            return self.primary
+        return next(c for c in self.secondary if c.id == index_id)
+
+
+def _taker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Row]:
+    """What takes these columns out of a row."""
+    if len(positions) == 1:
+        only = positions[0]
+        return lambda row: (row[only],)
+    return itemgetter(*positions)
+
+
+def table_codec(catalog: Catalog, table: TableDesc) -> TableCodec:
+    """The codec of a table, made once per catalogue version."""
+    found = catalog.derived.get(("codec", table.id))
+    if isinstance(found, TableCodec) and found.table is table:
+        return found
+    made = TableCodec(table)
+    catalog.derived["codec", table.id] = made
+    return made

@@ -1,0 +1,174 @@
+"""When triggers fire.
+
+| triggers | fire |
+|---|---|
+| BEFORE STATEMENT | once for a table and an event, before the statement first does that there |
+| BEFORE ROW, INSTEAD OF | as each row has its turn; they see the rows before it written |
+| AFTER ROW | at the end of the statement, after foreign keys, in the order of the rows; WHEN is asked at once |
+| AFTER STATEMENT | after those |
+| deferred ones | at the end of the transaction |
+
+Several of one kind fire in the order of their names. What runs their functions is the session's (`env.routines`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
+from txndb.sql.catalog.rowtypes import as_fields
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.deferred import Waiting
+from txndb.sql.executor.table import column_type
+from txndb.sql.optimizer.routine_bodies import Declared
+from txndb.sql.types.nested.records import Record, class_of
+
+
+class Firing(NamedTuple):
+    """One call of a trigger's function. The lists are the transition tables."""
+
+    trigger: TriggerDesc
+    table: TableDesc
+    event: str
+    new: Record | None = None
+    old: Record | None = None
+    new_rows: Sequence[Record] = ()
+    old_rows: Sequence[Record] = ()
+
+
+class AfterTriggers:
+    """What one statement has still to fire."""
+
+    def __init__(self) -> None:
+        self.rows: list[Firing] = []
+        self.statements: dict[tuple[int, str], Firing] = {}
+        self.transitions: dict[tuple[int, str], tuple[list[Record], list[Record]]] = {}
+        """By table and event, once its BEFORE STATEMENT triggers have fired."""
+
+    async def fire(self, x: ExecContext) -> None:
+        """The statement has ended."""
+        for firing in self.rows:
+            trigger = firing.trigger
+            if x.deferred.is_deferred(trigger.id, trigger.deferral):
+                x.deferred.waiting.append(Waiting(trigger.id, firing.table.id, (), firing=firing))
+            else:
+                x.env.routines.fire(firing)
+        for firing in self.statements.values():
+            x.env.routines.fire(firing)
+
+
+async def fire_deferred(x: ExecContext, firings: Iterable[Firing]) -> None:
+    """Those whose triggers are still there."""
+    for firing in firings:
+        table = x.catalog.by_id(firing.table.id)
+        if isinstance(table, TableDesc) and any(t.id == firing.trigger.id for t in table.triggers):
+            x.env.routines.fire(firing)
+
+
+class Triggers:
+    """Those of one table for one event, in one run of a statement. `assigned`: the columns that an UPDATE names.
+    In a family the table that is `named` has the statement's part, and each member that of its `rows`."""
+
+    def __init__(
+        self,
+        x: ExecContext,
+        table: TableDesc,
+        event: str,
+        assigned: Collection[int] = (),
+        *,
+        named: bool = True,
+        rows: bool = True,
+    ) -> None:
+        self._routines = x.env.routines
+        self._table, self._event = table, event
+        if x.changed is None:
+            x.changed = []  # so that the statement is settled
+        if x.work.triggers is None:
+            x.work.triggers = AfterTriggers()
+        self._after: AfterTriggers = x.work.triggers
+        states = ("A", "R" if table.triggers and self._routines.is_replica() else "O")
+        self._all = [
+            t
+            for t in table.triggers
+            if event in t.events
+            and t.state in states
+            and (rows if t.for_each_row else named)
+            and (event != "UPDATE" or not t.columns or any(p in assigned for p in t.columns))
+        ]
+        self.before_rows = [t for t in self._all if t.for_each_row and t.timing != "AFTER"]
+        self._after_rows = [t for t in self._all if t.for_each_row and t.timing == "AFTER"]
+        self._keeps_rows = named and any(t.old_table or t.new_table for t in table.triggers)
+        columns = [column for column in table.columns if not column.hidden]
+        self._positions = [column.position for column in columns]
+        self._generated = {column.position for column in columns if column.generated is not None}
+        self._constrained = {
+            column.position: Declared(column_type(column), column.domain_id)
+            for column in columns
+            if (column.domain_id or column.fields) and column.generated is None
+        }
+        """The columns of domains: what a trigger puts there is tested, however it has made its row."""
+        self._made = class_of(as_fields(columns))
+
+    def _record(self, row: Row | None) -> Record | None:
+        return None if row is None else self._made([row[p] for p in self._positions])
+
+    def _transitions(self) -> tuple[list[Record], list[Record]]:
+        return self._after.transitions.get((self._table.id, self._event)) or ([], [])
+
+    def _due(
+        self, triggers: Iterable[TriggerDesc], new: Record | None, old: Record | None
+    ) -> Iterator[Firing]:
+        rows = self._transitions()
+        for trigger in triggers:
+            firing = Firing(trigger, self._table, self._event, new, old, *rows)
+            if trigger.when is None or self._routines.holds(firing):
+                yield firing
+
+    def _of_statement(self, timing: str) -> Iterator[Firing]:
+        return self._due([t for t in self._all if not t.for_each_row and t.timing == timing], None, None)
+
+    def begin(self) -> None:
+        """Before any row."""
+        if (self._table.id, self._event) not in self._after.transitions:
+            self._after.transitions[self._table.id, self._event] = [], []
+            for firing in self._of_statement("BEFORE"):
+                self._routines.fire(firing)
+
+    def before(self, old: Row | None, new: Row | None) -> Row | None:
+        """The row to write, or to delete; None if a trigger says to leave it."""
+        if not self.before_rows:
+            return new or old
+        if new is not None and self._generated:  # they are computed after the triggers
+            new = tuple(None if at in self._generated else value for at, value in enumerate(new))
+        was, record = self._record(old), self._record(new)
+        for trigger in self.before_rows:
+            for firing in self._due((trigger,), record, was):
+                returned = self._routines.fire(firing)
+                if returned is None:
+                    return None
+                record = None if new is None else returned
+        if new is None or record is None:
+            return old
+        cells = list(new)
+        for position, value in zip(self._positions, record, strict=True):
+            if value is not cells[position] and position in self._constrained:
+                declared = self._constrained[position]
+                self._routines.nesting.convert(value, declared.type, declared)
+            cells[position] = value
+        return tuple(cells)
+
+    def after(self, old: Row | None, new: Row | None) -> None:
+        """A row was written."""
+        if self._after_rows or self._keeps_rows:
+            records = self._record(new), self._record(old)
+            self._after.rows += self._due(self._after_rows, *records)
+            for rows, record in zip(self._transitions(), records, strict=True):
+                if self._keeps_rows and record is not None:
+                    rows.append(record)
+
+    def end(self) -> None:
+        """After all rows."""
+        for firing in self._of_statement("AFTER"):
+            self._after.statements[firing.trigger.id, self._event] = firing

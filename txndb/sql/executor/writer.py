@@ -1,0 +1,461 @@
+"""The one writer of rows: whatever changes a table – INSERT, UPDATE, DELETE, ON CONFLICT, COPY, an action of a foreign
+key – hands its rows to `RowWriter`, which keeps the unique keys and the indexes.
+
+Invariants:
+1. Every key whose absence is checked is read EXCLUSIVE first, in one get for all rows of the statement (rule K2).
+2. Nothing is buffered before these checks have passed. The error is that of the first row that fails, as if rows were
+   checked and written one by one (PostgreSQL's way).
+3. An index entry is written exactly when its row is: one that is the same to the byte is left alone. Equal values do
+   not tell: 1.0 = 1.000 and 0 = -0, and each is read back as it was written.
+4. Where something follows from a change – a foreign key, a deferrable constraint – the context is told of it
+   (`ExecContext.changed`); what follows is done at the end of the statement (`aftermath`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from itertools import groupby
+from typing import Any
+
+from txndb.errors import InternalError, SqlError, sql_error
+from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
+from txndb.ranges.lockitems import tie_of
+from txndb.sql import types
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.executor.codegen import Batch, Codegen, Row
+from txndb.sql.executor.context import Changed, ExecContext
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.plan.expr import Bound
+from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
+from txndb.txn.api import Lock, Txn
+
+Write = tuple[bytes, bytes]
+
+CHANGED_AT_ONCE = 512
+"""Rows that a statement changes before the node's other work has a turn."""
+INVERTED_AT_ONCE = 32
+"""The same where each row has many entries."""
+
+
+def size_check(key: bytes, value: bytes) -> None:
+    if len(key) > KEY_BYTES_MAX:
+        raise sql_error("54000", f"index row size {len(key)} exceeds maximum {KEY_BYTES_MAX}")
+    if len(value) > ROW_BYTES_MAX:
+        raise sql_error("54000", f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}")
+
+
+class Constraints:
+    """NOT NULL and CHECK of a table, and what its generated columns hold."""
+
+    def __init__(
+        self,
+        codec: TableCodec,
+        layout: dict[int, int],
+        checks: Sequence[tuple[str, Bound]],
+        params: int,
+        generated: Sequence[tuple[int, Bound]] = (),
+    ):
+        self.codec = codec
+        table = codec.table
+        self.not_null = tuple((c.position, c.name) for c in table.columns if c.not_null)
+        self.checks: list[tuple[str, Batch]] = []
+        self._policies: dict[str, Batch] = {}
+        """By event; under "" those of the statement's own."""
+        for name, expr in checks:
+            gen = Codegen(layout, params)
+            body = f"[r for r in rows if {gen.falsity(expr)}]"
+            violating = gen.function("rows, p, ctx", body)
+            if name.startswith(POLICY_CHECK):
+                self._policies[name.removeprefix(POLICY_CHECK)] = violating
+                self._policies.setdefault("", violating)
+            else:
+                self.checks.append((name, violating))
+        self.generate: Batch | None = None
+        """Makes rows complete: `(rows, p, ctx) -> rows`; None where nothing is generated."""
+        if generated:
+            gen = Codegen(layout, params)
+            made = dict(generated)
+            cells = [gen.value(made[p]) if p in made else f"r[{p}]" for p in range(codec.width)]
+            self.generate = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+
+    async def first_violation(
+        self, rows: Rows, x: ExecContext, event: str = ""
+    ) -> tuple[int, SqlError] | None:
+        """The first row that violates one, by its number, and its error."""
+        try:
+            await self._test(rows, x, event)
+        except SqlError as error:
+            for i in range(len(rows) - 1):
+                try:
+                    await self._test(rows[i : i + 1], x, event)
+                except SqlError as own:
+                    return i, own
+            return len(rows) - 1, error
+        return None
+
+    async def test(self, rows: Rows, x: ExecContext, event: str = "") -> None:
+        """Raise for the first row that violates one."""
+        found = await self.first_violation(rows, x, event)
+        if found is not None:
+            raise found[1]
+
+    async def _test(self, rows: Rows, x: ExecContext, event: str) -> None:
+        if self._policies:
+            await x.call(self._policies[event], rows)
+        for position, name in self.not_null:
+            for row in rows:
+                if row[position] is None:
+                    raise self._null(row, name)
+        for name, violating in self.checks:
+            bad = await x.call(violating, rows)
+            if bad:
+                what = "partition constraint" if name == PARTITION_CHECK else f'check constraint "{name}"'
+                table = self.codec.table.name
+                raise sql_error(
+                    "23514",
+                    f'new row for relation "{table}" violates {what}',
+                    detail=self._failing(bad[0]),
+                    schema="public",
+                    table=table,
+                    constraint=name,
+                ).showing(self.codec.table, self._shown())
+
+    def _null(self, row: Row, name: str) -> SqlError:
+        table = self.codec.table.name
+        return sql_error(
+            "23502",
+            f'null value in column "{name}" of relation "{table}" violates not-null constraint',
+            detail=self._failing(row),
+            schema="public",
+            table=table,
+            column=name,
+        ).showing(self.codec.table, self._shown())
+
+    def _shown(self) -> list[int]:
+        return [column.position for column in self.codec.table.columns if not column.hidden]
+
+    def _failing(self, row: Row) -> str:
+        parts = []
+        for column in self.codec.table.columns:
+            if not column.hidden:
+                parts.append(value_text(self.codec, column.position, row[column.position]))
+        return f"Failing row contains ({', '.join(parts)})."
+
+
+def value_text(codec: TableCodec, position: int, value: Any) -> str:
+    type_ = codec.types[position]
+    if value is None or type_ is None:
+        return "null"
+    return types.format_text(type_, value)
+
+
+def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
+    """23505 in PostgreSQL's words."""
+    table = codec.table
+    names = ", ".join(table.column_at(p).name for p in index.columns)
+    values = ", ".join(value_text(codec, p, row[p]) for p in index.columns)
+    return sql_error(
+        "23505",
+        f'duplicate key value violates unique constraint "{index.name}"',
+        detail=f"Key ({names})=({values}) already exists.",
+        schema="public",
+        table=table.name,
+        constraint=index.name,
+    ).showing(table, index.columns)
+
+
+def has_aftermath(table: TableDesc) -> bool:
+    """Whether anything follows from a change of its rows."""
+    return bool(
+        table.foreign_keys
+        or table.referenced_by
+        or table.referenced_above
+        or any(index.deferral or index.operators for index in table.indexes)
+    )
+
+
+class RowWriter:
+    """Writes rows of one table as they are stored, complete and tested."""
+
+    def __init__(self, codec: TableCodec) -> None:
+        self.codec = codec
+        self.unique = tuple(c for c in codec.secondary if c.unique)
+        self.partial = any(c.where >= 0 for c in codec.secondary)
+        self.tells = has_aftermath(codec.table)
+
+    def tell(self, x: ExecContext, old: Rows, new: Rows) -> None:
+        """Rows were deleted (`new` is empty), inserted (`old` is), or changed one by one."""
+        for watcher in x.work.watchers:
+            watcher.note(self.codec, old, new, x.work)
+        if self.tells and (old or new):
+            if x.changed is None:
+                x.changed = []
+            x.changed.append(Changed(self.codec.table, old, new))
+
+    async def insert(self, rows: Rows, x: ExecContext, after: SqlError | None = None) -> None:
+        """New rows, unless one of their keys exists; `after` is the error of the next one."""
+        txn = txn_of(x)
+        codec = self.codec
+        key_of, secondary = codec.key_of, codec.secondary
+        keys: list[bytes] = []
+        entries: list[list[Write]] = []
+        async for piece in in_turns(len(rows)):
+            part = rows if len(piece) == len(rows) else rows[piece.start : piece.stop]
+            keys += [key_of(row) for row in part]
+            if secondary:
+                entries += [[codec.entry(c, row) for c in secondary] for row in part]
+        await self._check_absent(txn, rows, keys, entries)
+        if after is not None:
+            raise after
+        if self.partial:
+            entries = [
+                [entry for c, entry in zip(secondary, of_row, strict=True) if c.holds(row)]
+                for row, of_row in zip(rows, entries, strict=True)
+            ]
+        encode = codec.encode
+        async for piece in in_turns(len(rows)):
+            for i in piece:
+                key, value = keys[i], encode(rows[i])
+                if len(value) > ROW_BYTES_MAX or len(key) > KEY_BYTES_MAX:
+                    size_check(key, value)
+                txn.put(key, value)
+        async for piece in in_turns(len(entries)):
+            for i in piece:
+                for key, value in entries[i]:
+                    size_check(key, value)
+                    txn.put(key, value)
+        if codec.inverted:
+            async for piece in in_turns(len(rows), INVERTED_AT_ONCE):
+                for i in piece:
+                    _put_terms(codec, txn, rows[i])
+        self.tell(x, [], rows)
+
+    async def _check_absent(
+        self, txn: Txn, rows: Rows, keys: list[bytes], entries: list[list[Write]]
+    ) -> None:
+        """23505 for a key that exists or occurs twice; all are locked by one get."""
+        has_primary_key = self.codec.table.has_primary_key
+        checked: list[bytes] = []
+        owners: list[tuple[int, IndexCodec]] | None = None
+        if self.unique:
+            owners = []
+            places = [i for i, c in enumerate(self.codec.secondary) if c.unique]
+            for at, row_entries in enumerate(entries):
+                if has_primary_key:
+                    checked.append(keys[at])
+                    owners.append((at, self.codec.primary))
+                for place in places:
+                    index = self.codec.secondary[place]
+                    if index.is_alone(rows[at]):
+                        checked.append(row_entries[place][0])
+                        owners.append((at, index))
+        elif has_primary_key:
+            checked = keys
+        if not checked:
+            return
+        found = await txn.get(checked, Lock.EXCLUSIVE)
+        seen: set[bytes] | None = set() if len(checked) > 1 else None
+        for i, value in enumerate(found):
+            if value is not None or (seen is not None and checked[i] in seen):
+                at, index = (i, self.codec.primary) if owners is None else owners[i]
+                error = unique_violation(self.codec, index.index, rows[at])
+                error.row = at
+                raise error
+            if seen is not None:
+                seen.add(checked[i])
+
+    async def replace(self, old: Rows, new: Rows, x: ExecContext, *, in_place: bool = False) -> None:
+        """Changed rows over old ones. `in_place`: no index's columns are among those that were assigned."""
+        if in_place:
+            txn = txn_of(x)
+            key_of, encode = self.codec.key_of, self.codec.encode
+            async for piece in in_turns(len(new)):
+                for row in new[piece.start : piece.stop]:
+                    value = encode(row)
+                    if len(value) > ROW_BYTES_MAX:
+                        size_check(b"", value)
+                    txn.put(key_of(row), value)
+        else:
+            await replace_rows(self.codec, txn_of(x), old, new)
+        self.tell(x, old, new)
+
+    async def delete(self, rows: Rows, x: ExecContext) -> None:
+        """Rows with their index entries."""
+        txn = txn_of(x)
+        async for piece in in_turns(len(rows)):
+            await txn.lock([tie_of(self.codec.key_of(rows[i])) for i in piece])
+        async for piece in in_turns(len(rows), _at_once(self.codec)):
+            for i in piece:
+                delete_row(self.codec, txn, rows[i])
+        self.tell(x, rows, [])
+
+
+def txn_of(x: ExecContext) -> Txn:
+    """The transaction to write through."""
+    if x.txn is None:
+        raise InternalError("a data change outside a read-write transaction")
+    return x.txn
+
+
+def row_writes(codec: TableCodec, row: Row) -> list[Write]:
+    """What is stored for a row: itself, then its index entries."""
+    return [
+        (codec.key_of(row), codec.encode(row)),
+        *(codec.entry(c, row) for c in codec.secondary if c.holds(row)),
+    ]
+
+
+def write_row(codec: TableCodec, txn: Txn, row: Row) -> None:
+    """Put a row and its index entries."""
+    for key, value in row_writes(codec, row):
+        size_check(key, value)
+        txn.put(key, value)
+    _put_terms(codec, txn, row)
+
+
+def _put_terms(codec: TableCodec, txn: Txn, row: Row) -> None:
+    for inverted in codec.inverted:
+        for key, value in inverted.keys(row).items():
+            txn.put(key, value)
+
+
+def _at_once(codec: TableCodec) -> int:
+    return INVERTED_AT_ONCE if codec.inverted else CHANGED_AT_ONCE
+
+
+def delete_row(codec: TableCodec, txn: Txn, row: Row) -> None:
+    """Delete a row and its index entries."""
+    txn.delete(codec.key_of(row))
+    for index in codec.secondary:
+        if index.holds(row):
+            txn.delete(codec.entry(index, row)[0])
+    for inverted in codec.inverted:
+        for key in inverted.keys(row):
+            txn.delete(key)
+
+
+async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[range]:
+    """The numbers below `count` in pieces of some milliseconds of work, between which others run."""
+    for first in range(0, count, at_once):
+        if first:
+            await asyncio.sleep(0)
+        yield range(first, min(first + at_once, count))
+
+
+async def replace_rows(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> None:
+    """Write changed rows over old ones, keeping every index in step. All that goes is deleted first: what one row had
+    may be another's."""
+    moved = await _moved(codec, old, new)
+    await _check_moves(codec, txn, old, new, moved)
+    changes: list[tuple[tuple[bytes, ...], tuple[Write, ...]]] = []
+    async for piece in in_turns(len(new), _at_once(codec)):
+        deletes: list[bytes] = []
+        puts: list[Write] = []
+        for i in piece:
+            _replace(codec, old[i], new[i], i in moved, deletes, puts)
+        changes.append((tuple(deletes), tuple(puts)))
+    async for piece in in_turns(len(changes), 2):
+        for i in piece:
+            for key in changes[i][0]:
+                txn.delete(key)
+    async for piece in in_turns(len(changes), 2):
+        for i in piece:
+            for key, value in changes[i][1]:
+                if len(value) > ROW_BYTES_MAX or len(key) > KEY_BYTES_MAX:
+                    size_check(key, value)
+                txn.put(key, value)
+
+
+def _replace(
+    codec: TableCodec, before: Row, after: Row, moved: bool, deletes: list[bytes], puts: list[Write]
+) -> None:
+    """What one row's change writes."""
+    if moved:
+        deletes.append(codec.key_of(before))
+    puts.append((codec.key_of(after), codec.encode(after)))
+    for index in codec.secondary:
+        if _untouched(before, after, index.written):
+            continue
+        if index.where >= 0 and not (index.holds(before) and index.holds(after)):
+            if index.holds(before):
+                deletes.append(codec.entry(index, before)[0])
+            elif index.holds(after):
+                puts.append(codec.entry(index, after))
+            continue
+        had, entry = codec.entry(index, before), codec.entry(index, after)
+        if had == entry:
+            continue
+        if had[0] != entry[0]:
+            deletes.append(had[0])
+        puts.append(entry)
+    for inverted in codec.inverted:
+        if not _untouched(before, after, inverted.written):
+            old, new = inverted.keys(before), inverted.keys(after)
+            deletes += [key for key in old if key not in new]
+            puts += [pair for pair in new.items() if pair[0] not in old]
+
+
+def _untouched(before: Row, after: Row, positions: Sequence[int]) -> bool:
+    """Nothing was assigned to these columns: the very same values. Cheaper than to encode both, and never wrong."""
+    for p in positions:  # noqa: SIM110 - a generator would cost more than the look itself
+        if before[p] is not after[p]:
+            return False
+    return True
+
+
+async def _moved(codec: TableCodec, old: Rows, new: Rows) -> set[int]:
+    """The numbers of the rows whose primary key changes."""
+    primary, key_of = codec.table.primary.columns, codec.key_of
+    moved: set[int] = set()
+    async for piece in in_turns(len(new)):
+        moved.update(
+            i for i in piece if not _untouched(old[i], new[i], primary) and key_of(old[i]) != key_of(new[i])
+        )
+    return moved
+
+
+async def check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> None:
+    """23505 if a changed unique key is taken."""
+    await _check_moves(codec, txn, old, new, await _moved(codec, old, new))
+
+
+async def _check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows, moved: set[int]) -> None:
+    """23505 if a changed unique key is taken when its row's turn comes.
+
+    Judged row by row, as PostgreSQL does: a key is free once the row that had it was changed, so that what is unique
+    in the end (SET id = id + 1) is refused in some orders of rows.
+    """
+    unique = [index for index in codec.secondary if index.unique]
+    if not (moved or unique):
+        return
+    steps: list[tuple[bytes, bytes | None, int, IndexCodec]] = []
+    async for piece in in_turns(len(new)):
+        for i in piece:
+            before, after = old[i], new[i]
+            if i in moved:
+                steps.append((codec.key_of(before), codec.key_of(after), i, codec.primary))
+            for index in unique:
+                if _untouched(before, after, index.keyed):
+                    continue
+                had, key = codec.entry(index, before)[0], codec.entry(index, after)[0]
+                if had != key:
+                    wanted = key if index.is_alone(after) else None
+                    steps.append((had, wanted, i, index))
+    # As in PostgreSQL, a change of any key that a foreign key could refer to conflicts with FOR KEY SHARE.
+    await txn.lock([tie_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0])
+    keys = [wanted for _, wanted, _, _ in steps if wanted is not None]
+    if not keys:
+        return
+    taken = {
+        k for k, value in zip(keys, await txn.get(keys, Lock.EXCLUSIVE), strict=True) if value is not None
+    }
+    for _, turn in groupby(steps, key=lambda step: step[2]):
+        row_steps = list(turn)
+        taken.difference_update(had for had, _, _, _ in row_steps)
+        for _, wanted, i, index in row_steps:
+            if wanted is not None:
+                if wanted in taken:
+                    raise unique_violation(codec, index.index, new[i])
+                taken.add(wanted)

@@ -1,0 +1,393 @@
+"""Access paths: which index a scan goes through, and which part of it.
+
+Every index is scored on its own: leading columns with an equality (then perhaps one IN list), then a range on the next
+column. Without statistics the score rests on fixed guesses of selectivity; what matters is that a point beats a
+prefix, a prefix beats a range, and an index that gives the wanted order beats a sort.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
+from txndb.sql.plan.expr import (
+    OUTER_PARAM,
+    And,
+    Bound,
+    Call,
+    Col,
+    Const,
+    InList,
+    IsTest,
+    Param,
+    Quantified,
+    columns_of,
+    is_volatile,
+)
+from txndb.sql.plan.logical import Scan
+from txndb.sql.plan.physical import Bounds, IndexScan, Search
+from txndb.sql.types import gin_keys
+from txndb.sql.types.core import type_by_oid
+
+TABLE_ROWS = 10_000.0
+EQUAL_SELECTIVITY = 0.005
+RANGE_SELECTIVITY = 0.25
+FILTER_SELECTIVITY = 0.3
+LOOKUP_COST = 3.0
+SORT_COST = 2.0
+LIMIT_ROWS = 10.0
+ARRAY_ITEMS = 10
+
+_FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+
+Wanted = tuple[tuple[int, bool], ...]
+
+
+class _Constraint(msgspec.Struct, frozen=True):
+    """`column op value`, where the value refers to no column of the table."""
+
+    op: str
+    value: Bound
+    source: Bound
+    items: tuple[Bound, ...] = ()
+
+
+def comparable_as_stored(column: Col, other: Bound) -> bool:
+    """Whether comparing equals comparing keys: same representation and same order."""
+    a, b = column.type, other.type
+    if a.oid == b.oid:
+        return True
+    integers, texts = (20, 21, 23), (25, 1043, 19)
+    return any(a.oid in group and b.oid in group for group in (integers, texts))
+
+
+def strip_widening(expr: Bound) -> Bound:
+    """Without a cast that changes the type but no value's key (int4 to int8, varchar to text)."""
+    while isinstance(expr, Call) and expr.cast and len(expr.args) == 1:
+        inner = expr.args[0]
+        integers = (21, 23, 20)
+        if inner.type.oid in integers and expr.type.oid in integers:
+            if integers.index(inner.type.oid) > integers.index(expr.type.oid):
+                break
+        elif not (inner.type.oid in (1043, 25, 19) and expr.type.oid in (25, 1043) and expr.type.typmod < 0):
+            break
+        expr = inner
+    return expr
+
+
+def _constraints(scan: Scan) -> dict[int, list[_Constraint]]:
+    """Usable conditions by column id."""
+    own = {c.id for c in scan.columns}
+    held = scan.expressions
+    found: dict[int, list[_Constraint]] = {}
+    for condition in _flatten(scan.filters):
+        if isinstance(condition, InList):
+            column = _as_column(condition.arg, held)
+            free = not any(columns_of(i).keys() & own for i in condition.items)
+            if isinstance(column, Col) and column.id in own and free:
+                if all(comparable_as_stored(column, i) for i in condition.items):
+                    entry = _Constraint("in", condition.items[0], condition, condition.items)
+                    found.setdefault(column.id, []).append(entry)
+            continue
+        if isinstance(condition, Quantified) and condition.name == "=" and not condition.all:
+            column, array = _as_column(condition.left, held), condition.array
+            free = not (columns_of(array).keys() & own or is_volatile(array))
+            if isinstance(column, Col) and column.id in own and free:
+                if comparable_as_stored(column, Const(type_by_oid(array.type.element), None)):
+                    found.setdefault(column.id, []).append(_Constraint("any", array, condition, (array,)))
+        for column, op, value in _sides(condition, held):
+            if column.id in own and not (columns_of(value).keys() & own) and not is_volatile(value):
+                if comparable_as_stored(column, value):
+                    found.setdefault(column.id, []).append(_Constraint(op, value, condition))
+                    break
+    return found
+
+
+def _flatten(filters: tuple[Bound, ...]) -> Iterator[Bound]:
+    for condition in filters:
+        if isinstance(condition, And):
+            yield from _flatten(condition.args)
+        else:
+            yield condition
+
+
+def _as_column(expr: Bound, held: tuple[tuple[Col, Bound], ...]) -> Bound:
+    """An expression that a hidden column of an index holds, as that column."""
+    stripped = strip_widening(expr)
+    if held and not isinstance(stripped, Col):
+        for column, known in held:
+            if known in (expr, stripped):
+                return column
+    return stripped
+
+
+def _is_implied(scan: Scan, index: IndexDesc, constraints: dict[int, list[_Constraint]]) -> bool:
+    """Whether all that the scan looks for is in a partial index."""
+    if index.where < 0:
+        return True
+    column = next(
+        col for c, col in zip(scan.table.columns, scan.columns, strict=True) if c.position == index.where
+    )
+    wanted = next((expr for held, expr in scan.expressions if held.id == column.id), None)
+    if wanted is None:
+        return False
+    filters = list(_flatten(scan.filters))
+    for part in _flatten((wanted,)):
+        tested = part.arg if isinstance(part, IsTest) and part.test == "NULL" and part.negated else None
+        if part not in filters and not (isinstance(tested, Col) and constraints.get(tested.id)):
+            return False
+    return True
+
+
+def _sides(condition: Bound, held: tuple[tuple[Col, Bound], ...] = ()) -> Iterator[tuple[Col, str, Bound]]:
+    if not (isinstance(condition, Call) and condition.operator and condition.name in _FLIPPED):
+        return
+    left, right = (_as_column(a, held) for a in condition.args)
+    if isinstance(left, Col):
+        yield left, condition.name, right
+    if isinstance(right, Col):
+        yield right, _FLIPPED[condition.name], left
+
+
+class _Path(msgspec.Struct):
+    index: IndexDesc
+    bounds: Bounds
+    rows: float
+    cost: float
+    point: bool
+    covering: bool
+    reverse: bool
+    ordered: bool
+    used: list[Bound]
+
+
+def stored_positions(table: TableDesc, index: IndexDesc) -> tuple[int, ...]:
+    """The columns held by an entry of a secondary index, in order: its own, then the primary key's others."""
+    own = (*index.columns, *index.include)
+    return (*own, *(p for p in table.primary.columns if p not in own))
+
+
+def choose_path(
+    scan: Scan, wanted: Wanted = (), *, limited: bool = False, whole_row: bool = False
+) -> IndexScan:
+    """The cheapest path for the scan; `wanted` is the order the consumer would like, `limited` if under a LIMIT."""
+    constraints = _constraints(scan)
+    paths = [
+        _path(scan, index, constraints, wanted, limited=limited, whole_row=whole_row)
+        for index in (scan.table.primary, *scan.table.indexes)
+        if index.finds_by_key and _is_implied(scan, index, constraints)
+    ]
+    best = min(paths, key=lambda p: (p.cost, p.index.id != scan.table.primary.id))
+    made = _build(scan, best)
+    if not best.bounds.prefix_count and (search := next(_searches(scan, constraints), None)) is not None:
+        whole = _build(scan, _path(scan, scan.table.primary, {}, (), limited=False, whole_row=True))
+        made = msgspec.structs.replace(whole, search=search, ordering=(), rows=TABLE_ROWS * EQUAL_SELECTIVITY)
+    if scan.expressions and _wants_constants(scan):
+        return msgspec.structs.replace(made, wants_constants=True)
+    return made
+
+
+def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator[Search]:
+    """The conditions that an inverted index answers."""
+    for index in scan.table.indexes:
+        if not (index.classes and index.valid and _is_implied(scan, index, constraints)):
+            continue
+        positions = {col.id: c.position for c, col in zip(scan.table.columns, scan.columns, strict=True)}
+        for side, operator, value in _readings(scan.filters):
+            column = _as_column(side, scan.expressions)
+            if isinstance(column, Col) and positions.get(column.id) in index.columns:
+                place = index.columns.index(positions[column.id])
+                known = not columns_of(value) and not is_volatile(value)
+                if known and operator in gin_keys.OPERATORS[index.classes[place]]:
+                    yield Search(index, place, operator, value)
+
+
+def _readings(filters: tuple[Bound, ...]) -> Iterator[tuple[Bound, str, Bound]]:
+    """Binary operators, from the left and, where there is one for that, from the right."""
+    for one in _flatten(filters):
+        if isinstance(one, Call) and one.operator and len(one.args) == 2:
+            yield one.args[0], one.name, one.args[1]
+            if one.name in ("<@", "&&", "@@"):
+                yield one.args[1], "@>" if one.name == "<@" else one.name, one.args[0]
+
+
+def _wants_constants(scan: Scan) -> bool:
+    """Whether an index might be used if parameters were the constants of its expression or condition."""
+    filters = list(_flatten(scan.filters))
+    sides = [arg for condition in filters for arg in condition.children()]
+    known = [part for _, expr in scan.expressions for part in (expr, *_flatten((expr,)))]
+    return any(part != expr and _could_be(part, expr) for part in known for expr in (*filters, *sides))
+
+
+def _could_be(known: Bound, expr: Bound) -> bool:
+    """Whether they are the same, but for parameters in the place of constants."""
+    if isinstance(known, Const):
+        return known == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
+    own, others = known.children(), expr.children()
+    return (
+        type(known) is type(expr)
+        and len(own) == len(others)
+        and (known == expr if not own else expr.with_children(own) == known)
+        and all(map(_could_be, own, others))
+    )
+
+
+def _path(
+    scan: Scan,
+    index: IndexDesc,
+    constraints: dict[int, list[_Constraint]],
+    wanted: Wanted,
+    *,
+    limited: bool,
+    whole_row: bool,
+) -> _Path:
+    ids = {c.position: col for c, col in zip(scan.table.columns, scan.columns, strict=True)}
+    primary = index.id == scan.table.primary.id
+    equal: list[Bound] = []
+    used: list[Bound] = []
+    in_list: tuple[Bound, ...] | None = None
+    depth, spread, count = 0, False, 1
+    for position in index.columns:
+        column = ids[position]
+        options = constraints.get(column.id, [])
+        match = next((o for o in options if o.op == "="), None)
+        if match is not None:
+            equal.append(match.value)
+            used.append(match.source)
+            depth += 1
+            continue
+        several = next((o for o in options if o.op in ("in", "any")), None)
+        if several is not None:
+            in_list, spread = several.items, several.op == "any"
+            count = ARRAY_ITEMS if spread else len(in_list)
+            used.append(several.source)
+            depth += 1
+        break
+    bounds = Bounds(tuple(equal), in_list, spread=spread)
+    rows = TABLE_ROWS
+    point = index.unique and depth == len(index.columns)
+    if point:
+        rows = float(count)
+    else:
+        rows = max(1.0, rows * EQUAL_SELECTIVITY**depth * count)
+        bounds, share, sources = _range(bounds, index, ids, constraints, depth)
+        rows *= share
+        used += sources
+    needed = scan.needed if not whole_row else None
+    covering = primary or _covers(scan, index, ids, needed)
+    ordered, reverse = _ordered(index, ids, len(equal), in_list is not None, wanted)
+    scanned = rows
+    if limited and (ordered or not wanted) and len(used) >= len(list(_flatten(scan.filters))):
+        scanned = min(rows, LIMIT_ROWS)
+    cost = scanned * (1.0 if covering else LOOKUP_COST)
+    if point and primary:
+        cost *= 0.5
+    if wanted and not ordered:
+        cost += rows * SORT_COST
+    return _Path(index, bounds, rows, cost, point, covering, reverse, ordered, used)
+
+
+def _range(
+    bounds: Bounds,
+    index: IndexDesc,
+    ids: dict[int, Col],
+    constraints: dict[int, list[_Constraint]],
+    depth: int,
+) -> tuple[Bounds, float, list[Bound]]:
+    if depth >= len(index.columns):
+        return bounds, 1.0, []
+    options = constraints.get(ids[index.columns[depth]].id, [])
+    low = next((o for o in options if o.op in (">", ">=")), None)
+    high = next((o for o in options if o.op in ("<", "<=")), None)
+    share = (RANGE_SELECTIVITY if low else 1.0) * (RANGE_SELECTIVITY if high else 1.0)
+    made = Bounds(
+        bounds.equal,
+        bounds.in_list,
+        low.value if low else None,
+        low is None or low.op == ">=",
+        high.value if high else None,
+        high is None or high.op == "<=",
+        bounds.spread,
+    )
+    return made, share, [o.source for o in (low, high) if o is not None]
+
+
+def _covers(scan: Scan, index: IndexDesc, ids: dict[int, Col], needed: frozenset[int] | None) -> bool:
+    if needed is None or scan.lock:
+        return False
+    stored = {ids[p].id for p in stored_positions(scan.table, index)}
+    wanted = set(needed)
+    for condition in scan.filters:
+        wanted |= columns_of(condition).keys() & {c.id for c in scan.columns}
+    return wanted <= stored
+
+
+def _ordered(
+    index: IndexDesc, ids: dict[int, Col], equal_count: int, has_in_list: bool, wanted: Wanted
+) -> tuple[bool, bool]:
+    """(whether the index gives the wanted order, whether read backwards)."""
+    if not wanted:
+        return False, False
+    if has_in_list:
+        return False, False
+    fixed = {ids[p].id for p in index.columns[:equal_count]}
+    rest = [
+        (ids[p].id, d)
+        for p, d in zip(index.columns[equal_count:], index.descending[equal_count:], strict=True)
+    ]
+    items = [(c, d) for c, d in wanted if c not in fixed]
+    if not items:
+        return True, False
+    unique_end = index.unique and len(items) > len(rest)
+    items = items[: len(rest)] if unique_end else items
+    if [c for c, _ in items] != [c for c, _ in rest[: len(items)]]:
+        return False, False
+    flips = {d != r for (_, d), (_, r) in zip(items, rest, strict=False)}
+    if len(flips) > 1:
+        return False, False
+    return True, flips == {True}
+
+
+def _build(scan: Scan, path: _Path) -> IndexScan:
+    table, index = scan.table, path.index
+    ids = {c.position: col for c, col in zip(table.columns, scan.columns, strict=True)}
+    primary = index.id == table.primary.id
+    if path.covering and not primary:
+        stored = stored_positions(table, index)
+        layout = {ids[p].id: slot for slot, p in enumerate(stored)}
+        width = len(stored)
+    else:
+        layout = {col.id: position for position, col in ids.items()}
+        width = table.next_position
+    count = len(path.bounds.equal)
+    fixed = frozenset(ids[p].id for p in index.columns[:count])
+    ordering: Wanted = ()
+    if path.bounds.in_list is None:
+        ordering = tuple(
+            (ids[p].id, d != path.reverse)
+            for p, d in zip(index.columns[count:], index.descending[count:], strict=True)
+        )
+    filters = tuple(f for f in _flatten(scan.filters) if not any(f is u for u in path.used))
+    rows = path.rows * FILTER_SELECTIVITY ** min(len(filters), 2)
+    return IndexScan(
+        layout=layout,
+        width=width,
+        nonnull=frozenset(col.id for c, col in zip(table.columns, scan.columns, strict=True) if c.not_null),
+        rows=max(1.0, rows) if not path.point else path.rows,
+        ordering=ordering,
+        fixed=fixed,
+        table=table,
+        index=index,
+        alias=scan.alias,
+        bounds=path.bounds,
+        filters=filters,
+        columns=scan.columns,
+        used=None if scan.needed is None else scan.needed.union(*map(columns_of, filters)),
+        point=path.point,
+        covering=path.covering,
+        reverse=path.reverse,
+        lock=scan.lock,
+        wait_policy=scan.wait_policy,
+    )

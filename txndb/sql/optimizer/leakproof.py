@@ -1,0 +1,64 @@
+"""Which conditions may meet a row that their author must not see: those that cannot fail or have an effect by it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.sql.binder.calls import RoutineCall
+from txndb.sql.plan.expr import (
+    And,
+    Bound,
+    Call,
+    Col,
+    Const,
+    InList,
+    IsTest,
+    MakeArray,
+    Not,
+    Or,
+    Param,
+    Quantified,
+    columns_of,
+    is_volatile,
+    walk,
+)
+
+_COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
+_INTEGERS: Final = (21, 23, 20)
+_WIDENING: Final = {
+    f"cast {low} {high}" for at, low in enumerate(_INTEGERS) for high in (*_INTEGERS[at:], 1700)
+}
+
+
+def is_leakproof(expr: Bound) -> bool:
+    match expr:
+        case Col() | Const() | Param() | And() | Or() | Not() | IsTest() | InList():
+            harmless = True
+        case MakeArray():
+            harmless = all(item.type.kind != "array" for item in expr.items)
+        case Call(cast=True):
+            harmless = expr.source == "{0}" or (expr.name in _WIDENING and expr.type.typmod < 0)
+        case _:
+            harmless = _compares(expr)
+    return harmless and all(map(is_leakproof, expr.children()))
+
+
+def _compares(expr: Bound) -> bool:
+    if not isinstance(expr, Call | Quantified) or expr.name not in _COMPARISONS:
+        return False
+    left, right = (part.type for part in expr.children())
+    oids = {left.oid, right.element if isinstance(expr, Quantified) else right.oid}
+    alike = len(oids) == 1 or oids <= set(_INTEGERS) or left.category == "S"
+    return alike and left.kind not in ("array", "record")
+
+
+def computed_bound(condition: Bound) -> Bound | None:
+    """Of a comparison that would be leakproof but for a side that is the same for all rows, that side. Once it was
+    computed without a row, it cannot fail with one."""
+    if not _compares(condition):
+        return None
+    others = [side for side in condition.children() if not is_leakproof(side)]
+    if len(others) != 1 or columns_of(others[0]) or is_volatile(others[0]):
+        return None
+    calls = any(isinstance(node, Call) and isinstance(node.fn, RoutineCall) for node in walk(others[0]))
+    return None if calls else others[0]

@@ -1,0 +1,113 @@
+"""Which partitions a scan has to read. It is decided each time the scan runs, since literals are parameters too.
+
+Every filter is still applied to the rows: a condition that is not understood here only prunes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from txndb.sql.catalog.partition_bounds import Division
+from txndb.sql.optimizer.access_paths import strip_widening
+from txndb.sql.plan.expr import And, Bound, Call, InList, IsTest, Or, Quantified, columns_of, is_volatile
+from txndb.sql.plan.logical import Level
+from txndb.sql.types.core import SqlType, element_of
+
+Test = Callable[[Sequence[Any]], set[int]]
+"""From `Pruning.values`, evaluated, to the partitions of one table that may have rows."""
+
+_TURNED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+
+
+class Pruning:
+    """Of one scan."""
+
+    def __init__(self, table_id: int, levels: Mapping[int, Level], filters: Sequence[Bound]) -> None:
+        self._root, self._levels = table_id, levels
+        self.values: list[Bound] = []
+        """What keys are compared with."""
+        self._tests = {one: self._all(level, filters) for one, level in levels.items()}
+
+    @property
+    def prunes(self) -> bool:
+        return any(self._tests.values())
+
+    def members(self, values: Sequence[Any], table_id: int = 0) -> list[int]:
+        """The tables to read, in order."""
+        table_id = table_id or self._root
+        if table_id not in self._levels:
+            return [table_id]
+        children, test = self._levels[table_id].table.child_ids, self._tests[table_id]
+        kept = children if test is None else filter(test(values).__contains__, children)
+        return [member for child in kept for member in self.members(values, child)]
+
+    def _slot(self, value: Bound) -> int:
+        self.values.append(value)
+        return len(self.values) - 1
+
+    def _all(self, level: Level, conditions: Sequence[Bound]) -> Test | None:
+        if len(level.key) > 1:
+            equal = [
+                [v for c in conditions for op, v in _compared(part, c) if op == "="] for part in level.key
+            ]
+            if all(equal):
+                slots = [self._slot(some[0]) for some in equal]
+                return lambda values: {level.division.find([values[slot] for slot in slots])}
+            if level.table.strategy == "hash":
+                return None
+        tests = [test for condition in conditions if (test := self._test(level, condition))]
+        return (lambda values: set.intersection(*[test(values) for test in tests])) if tests else None
+
+    def _test(self, level: Level, condition: Bound) -> Test | None:
+        key, division = level.key[0], level.division
+        match condition:
+            case And():
+                return self._all(level, condition.args)
+            case Or():
+                return _any([self._all(level, (arg,)) for arg in condition.args])
+            case IsTest(test="NULL", negated=False) if condition.arg == key:
+                return lambda _: {division.find((None,))}
+            case InList() if all(_is_about(key, condition.arg, item, item.type) for item in condition.items):
+                return _any([self._comparison(division, "=", item) for item in condition.items])
+            case Quantified(name="=", all=False, array=array) if _is_about(
+                key, condition.left, array, element_of(array.type)
+            ):
+                slot = self._slot(array)
+                return lambda values: {
+                    one for v in _elements(values[slot]) for one in division.may_hold("=", v)
+                }
+        for operator, value in _compared(key, condition):
+            if operator == "=" or division.strategy != "hash":
+                return self._comparison(division, operator, value)
+        return None
+
+    def _comparison(self, division: Division, operator: str, value: Bound) -> Test:
+        slot = self._slot(value)
+        return lambda values: division.may_hold(operator, values[slot])
+
+
+def _elements(array: Any) -> list[Any]:
+    return [one for item in array for one in _elements(item)] if isinstance(array, list) else [array]
+
+
+def _any(tests: Sequence[Test | None]) -> Test | None:
+    return (lambda values: {one for test in tests if test for one in test(values)}) if all(tests) else None
+
+
+def _compared(key: Bound, condition: Bound) -> Iterator[tuple[str, Bound]]:
+    """The condition as `key operator value`, if it is that."""
+    if isinstance(condition, Call) and condition.operator and condition.name in _TURNED:
+        left, right = condition.args
+        if _is_about(key, left, right, right.type):
+            yield condition.name, right
+        elif _is_about(key, right, left, left.type):
+            yield _TURNED[condition.name], left
+
+
+def _is_about(key: Bound, side: Bound, value: Bound, type_: SqlType | None) -> bool:
+    """Whether one side is the key, and the other is known beforehand and ordered as keys are."""
+    if type_ is None or key not in (side, strip_widening(side)) or columns_of(value) or is_volatile(value):
+        return False
+    oids = {key.type.oid, side.type.oid, type_.oid}
+    return len(oids) == 1 or oids <= {20, 21, 23} or oids <= {25, 1043}

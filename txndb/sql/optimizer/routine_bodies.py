@@ -1,0 +1,210 @@
+"""The body of a function as it is run, and checked when it is made: its statements, and the types of its variables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, NamedTuple, cast
+
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.sql.binder.calls import RoutineCall, result_type
+from txndb.sql.binder.coerce import resolve_type_name
+from txndb.sql.binder.dml import no_rows
+from txndb.sql.binder.domains import find_domain
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.fields import place_of_field
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.variables import TRANSITION, Variables, argument_slots
+from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
+from txndb.sql.catalog.names import find_stored_type
+from txndb.sql.catalog.rowtypes import as_fields, attributes_of, row_type_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
+from txndb.sql.functions import resolve
+from txndb.sql.optimizer.planner import plan_statement
+from txndb.sql.parse import ast, parse
+from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.parse.plpgsql.statements import Returns, parse_body
+from txndb.sql.parse.routinetree import Body, TypeOfColumn
+from txndb.sql.plan.expr import Bound, Col
+from txndb.sql.types.core import (
+    BOOL,
+    INT4,
+    NAME,
+    OID,
+    RECORD,
+    TEXT,
+    TRIGGER,
+    VOID,
+    SqlType,
+    array_of,
+    row_type,
+    type_by_oid,
+)
+
+TRIGGER_VARIABLES: Final = {
+    "tg_name": NAME,
+    "tg_when": TEXT,
+    "tg_level": TEXT,
+    "tg_op": TEXT,
+    "tg_relid": OID,
+    "tg_relname": NAME,
+    "tg_table_name": NAME,
+    "tg_table_schema": NAME,
+    "tg_nargs": INT4,
+    "tg_argv": array_of(TEXT),
+}
+
+
+class Declared(NamedTuple):
+    """The type of a variable, a field or a result."""
+
+    type: SqlType
+    domain_id: int = 0
+
+
+class BoundBody(NamedTuple):
+    """Slots begin with the parameters (of SQL: the inputs). In PL/pgSQL FOUND follows, and in a trigger then NEW, OLD,
+    the new and the old transition table, and `TRIGGER_VARIABLES`."""
+
+    code: pl.Routine | list[pl.Sql]
+    declared: list[Declared]
+    given: Variables
+
+
+def declared_type(st: Statement, node: ast.TypeName | TypeOfColumn) -> Declared:
+    """The type that a declaration names."""
+    if isinstance(node, ast.TypeName):
+        domain = find_domain(st, node.parts)
+        return Declared(resolve_type_name(st, node), domain.id if domain is not None else 0)
+    *table, name = node.parts
+    if not table:
+        raise sql_error("42601", f'invalid type name "{name}%TYPE"', position=node.pos)
+    stored = find_stored_type(CatalogContext(st.catalog, st.info), table)
+    owner = stored if stored is not None and stored.composite else st.find_relation(ast.Name(tuple(table)))
+    if isinstance(owner, SequenceDesc):
+        raise sql_error("42809", f'relation "{owner.name}" does not have a composite type')
+    if isinstance(owner, VirtualTable):
+        rows = row_type((type_by_oid(c.type_oid), c.name) for c in owner.columns if not c.hidden)
+    else:
+        rows = row_type_of(owner)
+    return _of_field(st, rows, name) if name else Declared(rows)
+
+
+def declared_fields(catalog: Catalog, rows: SqlType) -> list[Declared]:
+    """The fields of a row type, with their domains."""
+    if rows.category != "C":
+        return [Declared(type_) for _, type_ in rows.fields]
+    return [
+        Declared(type_by_oid(c.type_oid).with_typmod(c.typmod), c.domain_id)
+        for c in attributes_of(catalog, rows.oid)
+    ]
+
+
+def _of_field(st: Statement, rows: SqlType, name: str) -> Declared:
+    return declared_fields(st.catalog, rows)[place_of_field(st, rows, name, 0)[0]]
+
+
+def bind_body(
+    st: Statement, function: FunctionDesc, call: RoutineCall, trigger: TriggerDesc | None = None
+) -> BoundBody:
+    """The body for the types of one call; a trigger's result is a row of its table."""
+    declared = [Declared(type_, a.domain_id) for type_, a in zip(call.types, function.arguments, strict=True)]
+    if function.language == "sql":
+        inputs, text = function.inputs, function.body
+        slots = argument_slots(function.name, inputs)
+        code = [pl.Sql(node, text[node.pos - 1 : node.end], slots) for node in parse(text)]
+        declared = [d for d, a in zip(declared, function.arguments, strict=True) if a.mode in "ibv"]
+        return BoundBody(code, declared, Variables(slots, len(inputs)))
+    names = [argument.name for argument in function.arguments]
+    slots = argument_slots(function.name, function.arguments) | {
+        (f"${at + 1}",): at for at in range(len(names))
+    }
+    for name, type_ in _special_variables(function, call.result, trigger):
+        slots[name] = slots[function.name, *name] = len(names)
+        names.append(name[-1])
+        declared.append(Declared(type_))
+    has_value = not function.outputs and function.result.type_oid != VOID.oid
+    routine = parse_body(function.body, names, slots, Returns(function.returns_set, has_value))
+    for variable in routine.variables[len(names) :]:
+        assert variable.type is not None
+        if variable.like is None:
+            declared.append(declared_type(st, variable.type))
+        else:
+            like, fields = declared[variable.like], variable.type.parts
+            declared.append(_of_field(st, like.type, fields[0]) if fields else like)
+    return BoundBody(routine, declared, Variables(slots, len(function.arguments), routine.conflict))
+
+
+def _special_variables(
+    function: FunctionDesc, result: SqlType, trigger: TriggerDesc | None
+) -> Iterator[tuple[tuple[str, ...], SqlType]]:
+    yield ("found",), BOOL
+    if function.result.type_oid in resolve.POLYMORPHIC:
+        yield ("$0",), result
+    if function.result.type_oid == TRIGGER.oid:
+        rows = RECORD if trigger is None else result
+        yield ("new",), rows
+        yield ("old",), rows
+        for table in (trigger.new_table, trigger.old_table) if trigger is not None else ("", ""):
+            yield (TRANSITION, table), array_of(rows)
+        yield from (((name,), type_) for name, type_ in TRIGGER_VARIABLES.items())
+
+
+def must_know_language(name: str) -> None:
+    """0A000 or 42704 for others than SQL and PL/pgSQL."""
+    if name in ("c", "internal"):
+        raise FeatureNotSupportedError(f"functions in language {name} are not supported")
+    if name not in ("sql", "plpgsql"):
+        raise sql_error("42704", f'language "{name}" does not exist')
+
+
+@contextmanager
+def located_in(body: Body) -> Iterator[None]:
+    """Positions in a body become those in the statement that has it."""
+    try:
+        yield
+    except TxndbError as error:
+        error.position = error.position + body.pos - 1 if error.position and body.pos else 0
+        raise
+
+
+def bind_when(st: Statement, table: TableDesc | ViewDesc, condition: ast.Expr) -> Bound:
+    """A trigger's WHEN. The ids of its columns are their places in NEW followed by OLD."""
+    fields = as_fields(column for column in table.columns if not column.hidden)
+    scope = Scope()
+    for side, first in (("new", 0), ("old", len(fields))):
+        columns = [Col(type_, at, name) for at, (name, type_) in enumerate(fields, first)]
+        scope.add_table(side, [column.name for column in columns], columns)
+    for column in scope.columns:
+        column.relation_id = table.id
+    return ExprBinder(st, scope, no_rows, clause="trigger WHEN conditions").bind_condition(condition, "WHEN")
+
+
+def declared_call(function: FunctionDesc) -> RoutineCall:
+    """A call with the very types that the function declares."""
+    return RoutineCall(
+        function.id, tuple(type_by_oid(a.type_oid) for a in function.arguments), result_type(function)
+    )
+
+
+def plan_sql_body(st: Statement, function: FunctionDesc) -> list[SqlType] | None:
+    """Plan the statements of a function in SQL, noting in `st` what they name; the types of the last one's columns."""
+    body = bind_body(st, function, declared_call(function))
+    output = None
+    for sql in cast(list[pl.Sql], body.code):
+        output = None
+        if isinstance(sql.node, ast.Query | ast.Insert | ast.Update | ast.Delete | ast.Merge):
+            own = Statement(st.catalog, st.info, st.virtual, [one.type for one in body.declared], st.context)
+            own.variables, own.relations, own.mentions, own.stars = (
+                body.given,
+                st.relations,
+                st.mentions,
+                st.stars,
+            )
+            output = plan_statement(own, sql.node, to_run=False).output
+        elif function.form:
+            raise FeatureNotSupportedError(
+                "only queries and data changes are supported in an unquoted function body"
+            )
+    return None if output is None else [column.type for column in output]

@@ -1,0 +1,201 @@
+"""Predicate pushdown: every condition moves as close to the rows as its columns allow.
+
+Through projections (by substitution, if nothing volatile is involved), to the sides of joins, below subqueries that it
+does not use, or that have one value for all rows, below grouping when it is over the keys only; at last into scans,
+where access paths and the filters at the leaseholder come from. Never below LIMIT or DISTINCT ON, never to the padded
+side of an outer join; below a barrier only what is leakproof.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from txndb.sql.optimizer.leakproof import computed_bound, is_leakproof
+from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, conjuncts, is_volatile, transform
+from txndb.sql.plan.logical import (
+    Aggregation,
+    Apply,
+    Barrier,
+    Distinct,
+    Filter,
+    Join,
+    Logical,
+    Project,
+    Scan,
+    Sort,
+    Window,
+    is_volatile_plan,
+    transform_up,
+)
+from txndb.sql.types.core import BOOL
+
+
+def push_filters(plan: Logical) -> Logical:
+    """The rule."""
+    return transform_up(transform_up(plan, _visit), _without_barrier)
+
+
+def _without_barrier(node: Logical) -> Logical:
+    if not isinstance(node, Barrier):
+        return node
+    return msgspec.structs.replace(node.input, guarded=True) if isinstance(node.input, Scan) else node.input
+
+
+def _barrier(node: Barrier, conditions: list[Bound]) -> Logical:
+    first, down, stay = [], [], []
+    for condition in conditions:
+        if not columns_of(condition) and not is_volatile(condition):
+            first.append(condition)
+        elif is_leakproof(condition):
+            down.append(condition)
+        elif (bound := computed_bound(condition)) is not None:
+            first.append(Call(BOOL, "computed", (bound,), lambda _: True, strict=False, volatility="s"))
+            down.append(condition)
+        else:
+            stay.append(condition)
+    return _filter(_filter(node.with_inputs((push(node.input, down),)), first), stay)
+
+
+def _visit(node: Logical) -> Logical:
+    if isinstance(node, Filter):
+        parts = [part for condition in node.conditions for part in conjuncts(condition)]
+        return push(node.input, parts)
+    if isinstance(node, Join):
+        return _join(node, [])
+    return node
+
+
+def _filter(node: Logical, conditions: list[Bound]) -> Logical:
+    conditions = [c for c in conditions if not (isinstance(c, Const) and c.value is True)]
+    return Filter(node.columns, node, tuple(conditions)) if conditions else node
+
+
+def _split(conditions: list[Bound], test: Callable[[Bound], bool]) -> tuple[list[Bound], list[Bound]]:
+    """Return the conditions that pass the test, and the others."""
+    passed: list[Bound] = []
+    others: list[Bound] = []
+    for condition in conditions:
+        (passed if test(condition) else others).append(condition)
+    return passed, others
+
+
+def push(node: Logical, conditions: list[Bound]) -> Logical:
+    """The operator with the conditions applied as deep as possible."""
+    if not conditions:
+        return node
+    match node:
+        case Scan():
+            down, stay = _split(conditions, lambda c: bool(columns_of(c)) and not is_volatile(c))
+            return _filter(msgspec.structs.replace(node, filters=(*node.filters, *down)), stay)
+        case Filter():
+            return push(node.input, [*conjuncts_of(node), *conditions])
+        case Barrier():
+            return _barrier(node, conditions)
+        case Project():
+            return _project(node, conditions)
+        case Join():
+            return _join(node, conditions)
+        case Apply():
+            return _apply(node, conditions)
+        case Aggregation():
+            return _aggregation(node, conditions)
+        case Window():
+            return _window(node, conditions)
+        case Sort():
+            return node.with_inputs((push(node.input, conditions),))
+        case Distinct(on=()):
+            stay, down = _split(conditions, is_volatile)
+            return _filter(node.with_inputs((push(node.input, down),)), stay)
+    return _filter(node, conditions)
+
+
+def conjuncts_of(node: Filter) -> list[Bound]:
+    """A filter's conditions, flattened."""
+    return [part for condition in node.conditions for part in conjuncts(condition)]
+
+
+def _project(node: Project, conditions: list[Bound]) -> Logical:
+    made = {c.id: e for c, e in zip(node.columns, node.exprs, strict=True)}
+    down, stay = [], []
+    for condition in conditions:
+        used = [made[i] for i in columns_of(condition) if i in made]
+        if any(is_volatile(e) for e in used):
+            stay.append(condition)
+            continue
+        down.append(transform(condition, lambda n: made.get(n.id) if isinstance(n, Col) else None))
+    return _filter(node.with_inputs((push(node.input, down),)), stay)
+
+
+def _apply(node: Apply, conditions: list[Bound]) -> Logical:
+    below = {c.id for c in node.input.columns}
+    down, stay = _split(conditions, lambda c: columns_of(c).keys() <= below and not is_volatile(c))
+    if node.param is not None and not is_volatile_plan(node.subplan):
+        made = node.columns[-1]
+        value = Param(made.type, node.param)
+        early, stay = _split(stay, lambda c: _compares(c, made, below))
+        if early:
+            down += [
+                transform(c, lambda e: value if isinstance(e, Col) and e.id == made.id else None)
+                for c in early
+            ]
+            node = msgspec.structs.replace(node, first=True)
+    return _filter(node.with_inputs((push(node.input, down), node.subplan)), stay)
+
+
+def _compares(condition: Bound, made: Col, below: set[int]) -> bool:
+    """Whether a condition is of the subquery's value and columns of the input."""
+    used = columns_of(condition).keys()
+    return made.id in used and len(used) > 1 and used <= {made.id, *below} and not is_volatile(condition)
+
+
+def _aggregation(node: Aggregation, conditions: list[Bound]) -> Logical:
+    keys = {c.id: e for c, e in zip(node.columns, node.keys, strict=False)}
+    down, stay = [], []
+    for condition in conditions:
+        used = columns_of(condition).keys()
+        if node.keys and used and used <= keys.keys() and not is_volatile(condition):
+            down.append(transform(condition, lambda n: keys.get(n.id) if isinstance(n, Col) else None))
+        else:
+            stay.append(condition)
+    return _filter(node.with_inputs((push(node.input, down),)), stay)
+
+
+def _window(node: Window, conditions: list[Bound]) -> Logical:
+    """Whole partitions may go early."""
+    keys = {key.id for key in node.calls[0].partition if isinstance(key, Col)}
+    down, stay = _split(conditions, lambda c: set() < columns_of(c).keys() <= keys and not is_volatile(c))
+    return _filter(node.with_inputs((push(node.input, down),)), stay)
+
+
+def _join(node: Join, above: list[Bound]) -> Logical:
+    """Conditions from above and the join's own, each to where it may go."""
+    left_ids = {c.id for c in node.left.columns}
+    right_ids = {c.id for c in node.right.columns}
+    to_left: list[Bound] = []
+    to_right: list[Bound] = []
+    own: list[Bound] = []
+    stay: list[Bound] = []
+    for condition in above:
+        used = columns_of(condition).keys()
+        if is_volatile(condition):
+            stay.append(condition)
+        elif used <= left_ids and used and node.kind in ("INNER", "LEFT"):
+            to_left.append(condition)
+        elif used <= right_ids and used and node.kind in ("INNER", "RIGHT"):
+            to_right.append(condition)
+        elif node.kind == "INNER" and used:
+            own.append(condition)
+        else:
+            stay.append(condition)
+    for condition in [p for c in node.conditions for p in conjuncts(c)]:
+        used = columns_of(condition).keys()
+        if used and used <= left_ids and node.kind in ("INNER", "RIGHT"):
+            to_left.append(condition)
+        elif used and used <= right_ids and node.kind in ("INNER", "LEFT"):
+            to_right.append(condition)
+        else:
+            own.append(condition)
+    left, right = push(node.left, to_left), push(node.right, to_right)
+    return _filter(Join(node.columns, node.kind, left, right, tuple(own)), stay)

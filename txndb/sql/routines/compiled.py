@@ -1,0 +1,98 @@
+"""A function made ready for the types of a call: its statements are planned as they are first reached, and kept."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from txndb.sql.binder.coerce import coerce_anyhow
+from txndb.sql.binder.dml import no_rows
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.fields import all_fields, unless_null
+from txndb.sql.binder.inline_subqueries import InlineQuery
+from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.catalog.descriptors import FunctionDesc
+from txndb.sql.catalog.rowtypes import fields_of
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.executor.codegen import Codegen, row_tuple
+from txndb.sql.executor.executable import Executable
+from txndb.sql.optimizer.routine_bodies import BoundBody, Declared
+from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.plan.expr import Bound, Call, Const, MakeArray, Param, walk
+from txndb.sql.plan.physical import ConstantRows, Plan, ProjectRows
+from txndb.sql.types.core import UNKNOWN, SqlType
+from txndb.sql.types.nested.records import class_of
+
+Convert = Callable[[Any, Any], Any]
+"""(value, evaluation context) -> value."""
+
+
+class Planned:
+    """A statement of a function, for one catalogue, role, search path and shape of its row variables."""
+
+    __slots__ = ("derived", "evaluate", "found", "made", "rights_key", "search_path")
+
+    def __init__(self, found: Executable, catalog: Catalog, info: SessionInfo) -> None:
+        self.found = found
+        self.derived = catalog.derived
+        self.search_path, self.rights_key = info.search_path, info.rights_key
+        self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])
+        """The class of its rows; None if it gives none."""
+        self.evaluate = _evaluator(found.plan)
+        """Of a single expression that reads no table: `((), variables, env) -> (value,)`."""
+
+
+def _evaluator(plan: Plan) -> Callable[[Any, Sequence[Any], Any], Any] | None:
+    match plan.root:
+        case ProjectRows(input=ConstantRows(exprs=((),)), exprs=(expr,)) | ConstantRows(exprs=((expr,),)):
+            subqueries = any(isinstance(e, Call) and isinstance(e.fn, InlineQuery) for e in walk(expr))
+            if plan.slots == (0,) and not plan.changes and not subqueries:
+                return row_tuple(Codegen({}, len(plan.param_types)), (expr,))
+    return None
+
+
+class Program:
+    """Shared by the sessions of a node, and dropped with its catalogue."""
+
+    def __init__(self, function: FunctionDesc, body: BoundBody, result: SqlType) -> None:
+        self.function = function
+        self.body = body
+        self.result = Declared(result, function.result.domain_id)
+        arguments = function.inputs if function.language == "sql" else function.arguments
+        self.inputs = [at for at, a in enumerate(arguments) if a.mode in "ibv"]
+        self.outputs = [at for at, a in enumerate(function.arguments) if a.mode in "obt"]
+        self.plans: dict[Any, Planned] = {}
+        self._rows: dict[pl.Sql, list[int]] = {}
+
+    def rows_in(self, sql: pl.Sql) -> list[int]:
+        """The row variables that a statement may name: its plan depends on what they hold."""
+        found = self._rows.get(sql)
+        if found is None:
+            slots = sorted(set(sql.slots.values()))
+            found = self._rows[sql] = [
+                slot for slot in slots if self.body.declared[slot].type.kind == "record"
+            ]
+        return found
+
+
+def converter(st: Statement, source: SqlType, target: Declared) -> Convert:
+    """What assigning does to a value. Rows go field by field: what is missing is NULL, what is more is dropped."""
+    value: Bound = Param(source, 0)
+    if source.fields and (wanted := fields_of(st.catalog, target.type)):
+
+        def reshaped(row: Bound) -> Bound:
+            given = [field for _, field in all_fields(st, row)] + [Const(UNKNOWN, None)] * len(wanted)
+            items = tuple(
+                coerce_anyhow(st, field, type_) for field, (_, type_) in zip(given, wanted, strict=False)
+            )
+            return MakeArray(target.type, items, tuple(name for name, _ in wanted))
+
+        value = unless_null(value, reshaped)
+    elif source.oid != UNKNOWN.oid:
+        value = coerce_anyhow(st, value, target.type)
+    else:
+        value = Const(target.type, None)
+    tested = ExprBinder(st, Scope(), no_rows).in_domain(value, target.domain_id)
+    make = row_tuple(Codegen({}, 1), (tested,))
+    return lambda given, env: make((), (given,), env)[0]

@@ -1,0 +1,82 @@
+"""The cursors of PL/pgSQL. They are the session's, under the name that their variable holds, so that a function can
+hand one to its client. All rows are read at OPEN."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any, cast
+
+from txndb.errors import sql_error
+from txndb.sql.bridge import wait
+from txndb.sql.parse import ast
+from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.plan.physical import OutputColumn
+from txndb.sql.routines.frame import Activation
+from txndb.sql.session.api import column_infos
+from txndb.sql.session.queries import cursors
+from txndb.sql.session.queries.cursors import Cursor
+from txndb.sql.types.core import INT4, type_by_oid
+from txndb.sql.types.nested.records import Record, class_of
+
+
+async def _all_at_once(rows: list[Any]) -> AsyncIterator[list[Any]]:
+    yield rows
+
+
+def open_cursor(frame: Activation, step: pl.Open) -> None:
+    """OPEN."""
+    nesting = frame.nesting
+    opened, name = nesting.session.queries.cursors, _name(frame, step.slot)
+    if name in opened:
+        raise sql_error("42P03", f'cursor "{name}" already in use')
+    for slot, value in step.arguments:
+        frame.assign(pl.Place(slot), *frame.evaluate(value))
+    rows, made = frame.rows(step.query)
+    if name is None:
+        nesting.cursors_named += 1
+        name = frame.values[step.slot] = f"<unnamed portal {nesting.cursors_named}>"
+    columns = column_infos(tuple(map(OutputColumn, made.names, made.types))) or ()
+    opened[name] = Cursor(nesting.block, _all_at_once(rows), columns, scroll=step.scroll)
+    wait(opened[name].settle())
+
+
+def _name(frame: Activation, slot: int) -> str | None:
+    if frame.declared[slot].type.name != "refcursor":
+        raise sql_error(
+            "42804", f'variable "{frame.variable(slot).name}" must be of type cursor or refcursor'
+        )
+    return cast(str | None, frame.values[slot])
+
+
+def cursor_of(frame: Activation, slot: int) -> Cursor:
+    """The open cursor that a variable names."""
+    name = _name(frame, slot)
+    if name is None:
+        raise sql_error("22004", f'cursor variable "{frame.variable(slot).name}" is null')
+    found = cursors.find(frame.nesting.session.queries.cursors, name)
+    if getattr(found.stream, "ag_running", False):  # its own query has called this function
+        raise sql_error("55000", f'portal "{name}" cannot be run')
+    return found
+
+
+def row_class(cursor: Cursor) -> type[Record]:
+    """The class of a cursor's rows."""
+    return class_of([(c.name, type_by_oid(c.type_oid).with_typmod(c.typmod)) for c in cursor.columns])
+
+
+def fetch_rows(frame: Activation, step: pl.Fetch) -> int:
+    """FETCH or MOVE; how many rows it passed."""
+    cursor = cursor_of(frame, step.slot)
+    count = frame.value(step.count, INT4) if isinstance(step.count, pl.Sql) else step.count
+    if count is None and step.count is not None:
+        raise sql_error("22004", "relative or absolute cursor position is null")
+    rows = wait(cursor.fetch(ast.FetchCursor("", step.direction, count)))
+    if step.into:
+        frame.assign_row(step.into, rows[0] if rows else None, row_class(cursor))
+    return len(rows)
+
+
+def close_cursor(frame: Activation, slot: int) -> None:
+    """CLOSE."""
+    cursor_of(frame, slot)
+    wait(cursors.close(frame.nesting.session.queries.cursors, frame.values[slot]))

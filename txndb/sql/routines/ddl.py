@@ -1,0 +1,39 @@
+"""DDL that may call users' functions: for defaults, checks and indexes, in queries, and as triggers of TRUNCATE."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from txndb.sql.ddl.context import DdlContext, Outcome
+from txndb.sql.ddl.dispatch import run_ddl
+from txndb.sql.ddl.drop import truncated_tables
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.statement_snapshot import watching
+from txndb.sql.executor.triggers import Triggers
+from txndb.sql.parse import ast
+from txndb.sql.routines.call_stack import in_use
+
+
+async def run_with_functions(c: DdlContext, node: ast.Statement) -> Outcome:
+    """`run_ddl`. Functions know the catalogue from before it: they must not write to a table that it changes."""
+    before = c.catalog
+    with watching(c.x) as written:
+        outcome: Outcome = await c.env.routines.entered(c.x, partial(run_ddl, c, node), None)
+    for table in map(before.descriptors.__getitem__, sorted(written.tables)):
+        if c.catalog.descriptors.get(table.id) != table:
+            raise in_use("change", table.name)
+    return outcome
+
+
+async def before_truncate(c: DdlContext, node: ast.Truncate) -> ExecContext:
+    """Fire the BEFORE triggers; the context in which those AFTER wait to be settled."""
+    tables = truncated_tables(c, node)
+
+    async def fire() -> None:
+        for table in tables:
+            triggers = Triggers(c.x, table, "TRUNCATE")
+            triggers.begin()
+            triggers.end()
+
+    await c.env.routines.entered(c.x, fire, [table.id for table in tables])
+    return c.x

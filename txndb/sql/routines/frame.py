@@ -1,0 +1,276 @@
+"""One call of a function: the values of its variables, and SQL evaluated over them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple, cast
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.calls import gives_whole_result
+from txndb.sql.binder.fields import with_field
+from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.variables import TRANSITION, Variables, not_assigned
+from txndb.sql.catalog.rowtypes import fields_of
+from txndb.sql.optimizer.routine_bodies import Declared, declared_fields
+from txndb.sql.parse import ast
+from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.parse.walk import nodes_in
+from txndb.sql.routines.call_stack import Nesting
+from txndb.sql.routines.compiled import Planned, Program
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.statement_kinds import PLANNED
+from txndb.sql.types import format_text
+from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
+from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
+
+
+class Answer(NamedTuple):
+    """What a statement gave. `made` is the class of its rows, None where it has no result."""
+
+    affected: int
+    rows: list[Any]
+    made: type[Record] | None
+
+
+class Activation:
+    """`may_commit`: whether nothing but CALL and DO lies between it and a client without a transaction."""
+
+    def __init__(self, nesting: Nesting, program: Program, *, may_commit: bool = False) -> None:
+        self.nesting = nesting
+        self.program = program
+        self.may_commit = may_commit
+        self.declared = program.body.declared
+        self.values: list[Any] = [None] * len(self.declared)
+        self.env = nesting.context.env
+
+    # --- plans
+
+    def _type_now(self, slot: int) -> SqlType:
+        """A row variable has the fields of what it holds; its type may have changed since that was made."""
+        declared, value = self.declared[slot].type, self.values[slot]
+        if value is None or declared.kind != "record":
+            return declared
+        actual = type_of_record(value)
+        return declared if fields_of(self.nesting.catalog(), declared) == actual.fields else actual
+
+    def _source(self, sql: pl.Sql) -> Source:
+        source = Source(sql.text, node=sql.node)
+        source.param_types = tuple(map(self._type_now, range(len(self.values))))
+        source.variables = replace(self.program.body.given, slots=sql.slots)
+        return source
+
+    def planned(self, sql: pl.Sql) -> Planned:
+        """The plan of one of the function's statements."""
+        rows = self.program.rows_in(sql)
+        key = (sql, *[type(self.values[slot]) for slot in rows]) if rows else sql
+        found = self.program.plans.get(key)
+        if found is None or not self.nesting.is_current(found):
+            found = self.program.plans[key] = self.nesting.plan(self._source(sql))
+        return found
+
+    # --- expressions
+
+    def evaluate(self, sql: pl.Sql) -> tuple[Any, SqlType]:
+        """An expression's value and type."""
+        if not isinstance(sql.node, ast.Query):
+            raise sql_error("42601", "INTO is not allowed in an expression")
+        planned = self.planned(sql)
+        assert planned.made is not None
+        types = planned.made.types
+        if planned.evaluate is not None:
+            return planned.evaluate((), self.values, self.env)[0], types[0]
+        if len(types) != 1:
+            raise sql_error("42601", f"query returned {len(types)} columns")
+        rows = self._run(planned, self.values, 2).rows
+        if len(rows) > 1:
+            raise sql_error("21000", "query returned more than one row")
+        return rows[0][0] if rows else None, types[0]
+
+    def value(self, sql: pl.Sql, wanted: SqlType) -> Any:
+        """An expression as a value of that type."""
+        value, type_ = self.evaluate(sql)
+        return value if type_ is wanted else self.nesting.convert(value, type_, Declared(wanted))
+
+    def text(self, sql: pl.Sql) -> str | None:
+        """An expression as it is printed."""
+        value, type_ = self.evaluate(sql)
+        return None if value is None else format_text(type_, value, self.env)
+
+    # --- statements
+
+    def query(self, sql: pl.Sql | pl.Dynamic, wanted: int = 0) -> Answer:
+        """Run a statement; of a query the `wanted` first rows are enough."""
+        if isinstance(sql, pl.Dynamic):
+            return self._dynamic(sql)
+        if isinstance(sql.node, PLANNED):
+            return self._run(self.planned(sql), self.values, wanted)
+        return self._utility(self._source(sql), self.values)
+
+    def rows(self, sql: pl.Sql | pl.Dynamic) -> tuple[list[Any], type[Record]]:
+        """All rows of a statement that must have a result, and their class."""
+        _, rows, made = self.query(sql)
+        if made is None:
+            raise sql_error("42P11", "cannot open a statement that returns no rows as cursor")
+        return rows, made
+
+    def _must_be_volatile(self, what: str) -> None:
+        """Nor may those that call it be otherwise: their statement counts on nothing being written under it."""
+        if self.nesting.steady:
+            raise FeatureNotSupportedError(f"{what} is not allowed in a non-volatile function")
+
+    def _run(self, planned: Planned, values: Sequence[Any], wanted: int) -> Answer:
+        found = planned.found
+        if planned.evaluate is not None:
+            return Answer(1, [planned.evaluate((), values, self.env)], planned.made)
+        if found.locks:
+            self._must_be_volatile(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
+        return Answer(*self.nesting.run(found, values, wanted), planned.made)
+
+    def _utility(self, source: Source, values: Sequence[Any]) -> Answer:
+        if (
+            not isinstance(source.node, ast.SetParameter | ast.ShowParameter)
+            or self.program.function.volatility != "v"
+        ):
+            self._must_be_volatile(source.text.split()[0].upper())
+        result = self.nesting.utility(source, values)
+        count = result.tag.rpartition(" ")[2]
+        made = (
+            None
+            if result.columns is None
+            else class_of([(c.name, type_by_oid(c.type_oid)) for c in result.columns])
+        )
+        return Answer(int(count) if count.isdigit() else len(result.rows), result.rows, made)
+
+    def _dynamic(self, sql: pl.Dynamic) -> Answer:
+        """EXECUTE: of the variables it sees the transition tables alone."""
+        text = self.text(sql.text)
+        if text is None:
+            raise sql_error("22004", "query string argument of EXECUTE is null")
+        given = [self.evaluate(one) for one in sql.using]
+        slots = {}
+        for name, slot in self.program.body.given.slots.items():
+            if name[0] == TRANSITION and name[1]:
+                slots[name] = len(given)
+                given.append((self.values[slot], self.declared[slot].type))
+        values = [value for value, _ in given]
+        types = tuple(type_of_record(v) if t == RECORD and v is not None else t for v, t in given)
+        answer = Answer(0, [], None)
+        for node in self.nesting.context.services.parsed(text):
+            source = Source(text[node.pos - 1 : node.end], node=node)
+            source.param_types, source.kinds = types, ("dynamic", *types)
+            if (
+                slots
+                or not isinstance(node, PLANNED)
+                or any(isinstance(n, ast.Param) and n.index > len(given) for n in nodes_in(node))
+            ):
+                source.variables = Variables(slots, len(sql.using))  # the others share the node's plans
+            if isinstance(node, PLANNED):
+                answer = self._run(self.nesting.plan(source), values, 0)
+            else:
+                answer = self._utility(source, values)
+        return answer
+
+    # --- variables
+
+    def variable(self, slot: int) -> pl.Variable:
+        """Its declaration."""
+        return cast(pl.Routine, self.program.body.code).variables[slot]
+
+    def assign(self, place: pl.Place, value: Any, type_: SqlType) -> None:
+        """Give a variable, or a field of one, a value of that type."""
+        slot = place.slot
+        if place.field:
+            self._assign_field(place, value, type_)
+            return
+        if value is None and self.variable(slot).not_null:
+            message = (
+                f'null value cannot be assigned to variable "{self.variable(slot).name}" declared NOT NULL'
+            )
+            raise sql_error("22004", message)
+        self.values[slot] = self.nesting.convert(value, type_, self.declared[slot])
+
+    def _assign_field(self, place: pl.Place, value: Any, type_: SqlType) -> None:
+        row, rows, name = (
+            self.values[place.slot],
+            self.declared[place.slot].type,
+            self.variable(place.slot).name,
+        )
+        if row is None and rows == RECORD:
+            raise not_assigned(name)
+
+        def find(st: Statement) -> tuple[type[Record], int, Declared]:
+            now = self._type_now(place.slot)
+            made = class_of(fields_of(st.catalog, now))
+            if place.field not in made.names:
+                raise sql_error("42703", f'record "{name}" has no field "{place.field}"')
+            at = made.names.index(place.field)
+            return made, at, declared_fields(st.catalog, now)[at]
+
+        made, at, declared = self.nesting.kept((rows, type(row), place.field), find)
+        self.values[place.slot] = with_field(made, at, row, self.nesting.convert(value, type_, declared))
+
+    def assign_row(self, places: Sequence[pl.Place], row: Sequence[Any] | None, made: type[Record]) -> None:
+        """INTO: a row variable takes all columns, others one each. No row is one of NULLs."""
+        if row is None:
+            row = [None] * len(made.types)
+        first = places[0]
+        if len(places) == 1 and not first.field and self.declared[first.slot].type.kind == "record":
+            self.assign(first, made(row), RECORD)
+            return
+        for at, place in enumerate(places):
+            self.assign(place, *((row[at], made.types[at]) if at < len(row) else (None, UNKNOWN)))
+
+    def set_found(self, found: bool) -> None:
+        """FOUND."""
+        self.values[self.program.body.given.numbered] = found
+
+    # --- results
+
+    def must_fit(self, types: Sequence[SqlType], message: str) -> None:
+        """42804 unless rows of these types are what the function returns."""
+        result = self.program.result.type
+        wanted = (
+            [t for _, t in fields_of(self.nesting.catalog(), result)] if result.kind == "record" else [result]
+        )
+        if result != RECORD and [t.oid for t in types] != [t.oid for t in wanted]:
+            detail = f"It has ({', '.join(map(str, types))}), not ({', '.join(map(str, wanted))})."
+            raise sql_error("42804", message, detail=detail)
+
+    def must_have_width(self, count: int) -> None:
+        """42804 unless the rows that the function returns have so many fields."""
+        if len(fields_of(self.nesting.catalog(), self.program.result.type)) not in (0, count):
+            raise sql_error("42804", "function return row and query-specified return row do not match")
+
+    def result(self, value: Any, type_: SqlType) -> Any:
+        """A value as the function returns it."""
+        row = self.nesting.convert(value, type_, self.program.result)
+        outputs = self.program.function.outputs
+        if row is not None and len(outputs) > 1:
+            for output, field, field_type in zip(outputs, row, field_types(row), strict=True):
+                if output.domain_id:
+                    self.nesting.convert(field, field_type, Declared(field_type, output.domain_id))
+        return row
+
+
+def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Any:
+    """The result of a function in SQL: the first row of its last statement, or all of them."""
+    function, result = frame.program.function, frame.program.result.type
+    for sql in statements if result == VOID else statements[:-1]:
+        frame.query(sql)
+    if result == VOID:
+        return [] if function.returns_set else None
+    _, rows, made = (
+        frame.query(statements[-1], 0 if function.returns_set else 1) if statements else (0, [], None)
+    )
+    types = None if made is None else made.types
+    whole = frame.nesting.kept((made, result), lambda st: gives_whole_result(st.catalog, types, result))
+    assert made is not None
+    values = []
+    for row in rows if function.returns_set else rows[:1]:
+        frame.nesting.step()
+        if whole and made.types[0].oid == RECORD.oid and result.kind == "record" and row[0] is not None:
+            frame.must_have_width(len(row[0]))
+        values.append((frame.result(row[0], made.types[0]) if whole else frame.result(made(row), RECORD),))
+    return values if function.returns_set else values[0][0] if values else None

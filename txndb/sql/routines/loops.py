@@ -1,0 +1,98 @@
+"""What FOR and FOREACH go through. Each generator gives the loop's variables their next values, and yields."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from typing import Any
+
+from txndb.errors import sql_error
+from txndb.sql.bridge import wait
+from txndb.sql.parse import ast
+from txndb.sql.parse.plpgsql import tree as pl
+from txndb.sql.routines.cursors import cursor_of, open_cursor, row_class
+from txndb.sql.routines.frame import Activation
+from txndb.sql.types.core import INT4, element_of
+from txndb.sql.types.nested.records import Record
+from txndb.sql.types.ordering import shape
+
+
+def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:
+    """Once for each round."""
+    match step.over:
+        case pl.Counting():
+            return _numbers(frame, step.places[0].slot, step.over)
+        case pl.Elements():
+            return _elements(frame, step.places, step.over)
+        case pl.Open():
+            return _fetched(frame, step.places, step.over)
+    return _rows(frame, step.places, *frame.rows(step.over))
+
+
+def _number(frame: Activation, sql: pl.Sql, what: str) -> int:
+    value: int | None = frame.value(sql, INT4)
+    if value is None:
+        raise sql_error("22004", f"{what} of FOR loop cannot be null")
+    return value
+
+
+def _numbers(frame: Activation, slot: int, over: pl.Counting) -> Generator[None, None, None]:
+    first, last = _number(frame, over.first, "lower bound"), _number(frame, over.last, "upper bound")
+    by = 1 if over.by is None else _number(frame, over.by, "BY value")
+    if by <= 0:
+        raise sql_error("22023", "BY value of FOR loop must be greater than zero")
+    for number in range(first, last - 1, -by) if over.reverse else range(first, last + 1, by):
+        frame.values[slot] = number
+        yield
+
+
+def _rows(
+    frame: Activation, places: Sequence[pl.Place], rows: list[Any], made: type[Record]
+) -> Generator[None, None, None]:
+    if not rows:
+        frame.assign_row(places, None, made)
+    for row in rows:
+        frame.assign_row(places, row, made)
+        yield
+
+
+def _fetched(frame: Activation, places: Sequence[pl.Place], over: pl.Open) -> Generator[None, None, None]:
+    open_cursor(frame, over)
+    cursor = cursor_of(frame, over.slot)
+    frame.nesting.looped.append(cursor)
+    try:
+        while rows := wait(cursor.fetch(ast.FetchCursor(""))):
+            frame.assign_row(places, rows[0], row_class(cursor))
+            yield
+    finally:
+        frame.nesting.looped.remove(cursor)
+        frame.nesting.session.queries.cursors.pop(frame.values[over.slot], None)
+
+
+def _elements(
+    frame: Activation, places: Sequence[pl.Place], over: pl.Elements
+) -> Generator[None, None, None]:
+    array, type_ = frame.evaluate(over.array)
+    if array is None:
+        raise sql_error("22004", "FOREACH expression must not be null")
+    element, dimensions = element_of(type_), len(shape(array))
+    if element is None:
+        raise sql_error("42804", f"FOREACH expression must yield an array, not type {type_}")
+    if over.dimensions > dimensions:
+        raise sql_error(
+            "2202E", f"slice dimension ({over.dimensions}) is out of the valid range 0..{dimensions}"
+        )
+    if not places[0].field and bool(over.dimensions) != bool(frame.declared[places[0].slot].type.element):
+        raise sql_error(
+            "42804", f"FOREACH loop variable must {'' if over.dimensions else 'not '}be of an array type"
+        )
+    items = [array] if array else []
+    for _ in range(dimensions - over.dimensions):
+        items = [inner for item in items for inner in item]
+    for item in items:
+        if len(places) == 1:
+            frame.assign(places[0], item, type_ if over.dimensions else element)
+        elif element.kind == "record":
+            frame.assign_row(places, item, Record if item is None else type(item))
+        else:
+            raise sql_error("42804", "cannot assign non-composite value to a row variable")
+        yield

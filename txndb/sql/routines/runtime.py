@@ -1,0 +1,269 @@
+"""What compiled expressions and data changes call for users' functions and triggers: a session's `env.routines`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import nullcontext
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from txndb.encoding.values import with_bounds
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.sql.binder.calls import RoutineCall
+from txndb.sql.binder.definitions import parse_located
+from txndb.sql.binder.inline_subqueries import InlineQuery
+from txndb.sql.binder.scope import Statement
+from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
+from txndb.sql.catalog.acl.lists import EXECUTE
+from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
+from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.rowtypes import row_type_of
+from txndb.sql.executor.build import Builder
+from txndb.sql.executor.codegen import Codegen, row_condition
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.operators.apply import Apply
+from txndb.sql.executor.statement_snapshot import Frozen
+from txndb.sql.executor.triggers import Firing
+from txndb.sql.optimizer.physical_planner import choose, compact
+from txndb.sql.optimizer.planner import rewrite
+from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, located_in, must_know_language
+from txndb.sql.parse.routinetree import Do
+from txndb.sql.plan.expr import OUTER_PARAM, columns_of
+from txndb.sql.routines.call_stack import STEPS_OF_SQL, Nesting, Running
+from txndb.sql.routines.compiled import Program
+from txndb.sql.routines.frame import Activation, run_sql_function
+from txndb.sql.routines.interpreter import Interpreter
+from txndb.sql.session.session import Session
+from txndb.sql.types.core import TRIGGER, VOID
+
+T = TypeVar("T")
+
+DEPTH_MAX: Final = 1000
+"""Calls inside each other."""
+CALLS_A_STACK: Final = 4
+"""So many share Python's limit on recursion."""
+
+
+class Routines:
+    """One session's."""
+
+    def __init__(self, session: Session) -> None:
+        self.nesting = Nesting(session)
+        self.watchers: list[Frozen] = []
+        """Who has to hear of rows that are written."""
+        self._session = session
+        self._context = session.context
+        self.trigger_depth = 0
+
+    # --- statements
+
+    async def entered(
+        self,
+        x: ExecContext,
+        work: Callable[[], Coroutine[Any, Any, T]],
+        relations: Collection[int] | None = (),
+    ) -> T:
+        """Run a statement, or a part of one, that may call functions. `relations`: see `Running`."""
+        nesting, transactions = self.nesting, self._session.transactions
+        outer = nesting.block if nesting.running else None  # a cursor WITH HOLD has another
+        block = nesting.block = self._context.info.running = x.work.block
+        alone = transactions.current is None and block.txn is not None
+        if alone:  # to its functions a statement's own transaction is one like any other
+            transactions.current = block
+        view, nesting.view = nesting.view, x.view
+        x.work.watchers = self.watchers
+        nesting.running.append(Running(x, relations, {}))
+        try:
+            return await bridged(work())
+        finally:
+            nesting.running.pop()
+            if outer is not None:
+                nesting.block = self._context.info.running = outer
+            nesting.view = view
+            if alone:
+                transactions.put_aside()
+
+    def subquery(self, query: InlineQuery, params: Sequence[Any], outer: tuple[Any, ...]) -> Any:
+        """The value of a subquery in the midst of an expression."""
+        x, _, known = self._running()
+        count = len(query.param_types)
+        if query.operator is None:
+            plan = compact(choose(rewrite(query.plan)), query.plan.columns)
+            rows, slots = (
+                Builder(x.catalog, count).root(plan),
+                [count + at - OUTER_PARAM for at in query.outer],
+            )
+            query.operator = Apply(rows, rows, query.kind, None, slots, plan.width, forms=False, again=False)
+        key = (query, repr(params[count:]))
+        if outer or key not in known:
+            self.nesting.step(STEPS_OF_SQL)
+            known[key] = wait(query.operator.run_once(x.with_params(params), outer))
+        return known[key]
+
+    def _running(self) -> Running:
+        if not self.nesting.running or not is_bridged():
+            raise FeatureNotSupportedError("functions that users made cannot be called here")
+        return self.nesting.running[-1]
+
+    # --- functions and procedures
+
+    def _program(self, call: RoutineCall, trigger: TriggerDesc | None = None) -> Program:
+        def make(st: Statement) -> Program:
+            function = _function(st, call.function_id)
+            return Program(function, bind_body(st, function, call, trigger), call.result)
+
+        info = self._context.info
+        return self.nesting.kept((call, trigger and trigger.id, info.search_path), make)
+
+    def call(
+        self,
+        call: RoutineCall,
+        values: Sequence[Any],
+        firing: Firing | None = None,
+        *,
+        may_commit: bool = False,
+    ) -> Any:
+        """A function's result for the values of its inputs."""
+        self._running()
+        function = self.nesting.kept(
+            ("function", call.function_id), lambda st: _function(st, call.function_id)
+        )
+        if firing is None and function.result.type_oid == TRIGGER.oid:
+            raise FeatureNotSupportedError("trigger functions can only be called as triggers")
+        if firing is None:
+            self._context.functions.must_have(function, EXECUTE)
+        if function.security == "invoker":
+            return self._call(function, call, values, firing, may_commit)
+        with self._context.identity.acting_as(None, function.owner_id):
+            return self._call(function, call, values, firing, False)
+
+    def _has_path_of(self, function: FunctionDesc) -> bool:
+        key = ("path", function.database_id, self._context.info.search_path)
+        return function.search_path == self.nesting.kept(key, lambda st: st.info.path_to_keep(st.catalog))
+
+    def _call(
+        self,
+        function: FunctionDesc,
+        call: RoutineCall,
+        values: Sequence[Any],
+        firing: Firing | None,
+        may_commit: bool,
+    ) -> Any:
+        settings = function.settings
+        if function.form and not self._has_path_of(function):
+            path = (
+                *function.search_path,
+                "pg_temp",
+            )  # the caller's tables do not stand in for the function's
+            settings = (*settings, ("search_path", ", ".join(map(quote_identifier, path))))
+        with self.nesting.settings(settings) if settings else nullcontext():
+            program = self._program(call, firing and firing.trigger)
+            may_commit = may_commit and not settings
+            frame = Activation(self.nesting, program, may_commit=may_commit)
+            if firing is not None:
+                frame.values[1 : 1 + len(values)] = values
+            else:
+                for slot, value in zip(program.inputs, values, strict=True):
+                    frame.values[slot] = value
+            return self._run(frame)
+
+    def _run(self, frame: Activation) -> Any:
+        nesting, function, code = self.nesting, frame.program.function, frame.program.body.code
+        if len(nesting.places) >= DEPTH_MAX:
+            raise sql_error("54001", "stack depth limit exceeded")
+        nesting.step()
+        if isinstance(code, list):
+            work = partial(run_sql_function, frame, code)
+            nesting.places.append(lambda: f'SQL function "{function.name}"')
+        else:
+            interpreter = Interpreter(frame, code)
+            work = partial(interpreter.run)
+            nesting.places.append(interpreter.where)
+        view, steady = nesting.view, function.volatility != "v"
+        nesting.steady += steady
+        if not steady:
+            nesting.view = None
+        try:
+            return work() if len(nesting.places) % CALLS_A_STACK else on_new_stack(work)
+        except RecursionError:
+            raise sql_error("54001", "stack depth limit exceeded") from None
+        except TxndbError as error:
+            error.position, error.row = 0, None  # of a statement that the client has not sent
+            error.context = error.context or nesting.backtrace()
+            raise
+        finally:
+            nesting.places.pop()
+            nesting.steady -= steady
+            nesting.view = view
+
+    def call_procedure(self, found: Executable, params: Sequence[Any], *, may_commit: bool) -> Any:
+        """CALL, whose plan gives the arguments; the row of the outputs."""
+        _, (arguments,) = self.nesting.run(found, params)
+        return self.call(found.plan.procedure, arguments, may_commit=may_commit)
+
+    def do(self, node: Do, *, may_commit: bool) -> None:
+        """DO."""
+        must_know_language(node.language)
+        if node.language != "plpgsql":
+            raise FeatureNotSupportedError(
+                f'language "{node.language}" does not support inline code execution'
+            )
+        result = ArgumentDesc("", VOID.oid)
+        function = FunctionDesc(
+            0, 0, 0, "inline_code_block", (), result, language="plpgsql", body=node.body.text
+        )
+        with located_in(node.body):
+            body = self.nesting.kept(None, lambda st: bind_body(st, function, RoutineCall(0, (), VOID)))
+        self._run(Activation(self.nesting, Program(function, body, VOID), may_commit=may_commit))
+
+    # --- triggers
+
+    def is_replica(self) -> bool:
+        """Whether only the triggers for replicas fire."""
+        return self._context.settings.get("session_replication_role") == "replica"
+
+    def fire(self, firing: Firing) -> Any:
+        """Call a trigger's function; the row that it returns."""
+        trigger, table = firing.trigger, firing.table
+        call, constants = self.nesting.kept(
+            ("trigger", trigger.id), lambda st: _of_trigger(st, trigger, table)
+        )
+        level = "ROW" if trigger.for_each_row else "STATEMENT"
+        timing = trigger.timing.replace("INSTEAD", "INSTEAD OF")
+        rows = (firing.new, firing.old, firing.new_rows, firing.old_rows)
+        self.trigger_depth += 1
+        try:
+            return self.call(call, (*rows, trigger.name, timing, level, firing.event, *constants), firing)
+        finally:
+            self.trigger_depth -= 1
+
+    def holds(self, firing: Firing) -> bool:
+        """A trigger's WHEN."""
+
+        def make(st: Statement) -> Callable[[Any, Sequence[Any], Any], bool]:
+            st.info = replace(st.info, search_path=("public",))
+            st.demands.kept_uses = ()
+            condition = bind_when(st, firing.table, parse_located(firing.trigger.when or ""))
+            return row_condition(Codegen({at: at for at in columns_of(condition)}, 0), (condition,))
+
+        test = self.nesting.kept(("when", firing.trigger.id), make)
+        new, old = firing.new or firing.old or (), firing.old or firing.new or ()
+        return test((*new, *old), (), self._context.env)
+
+
+def _function(st: Statement, function_id: int) -> FunctionDesc:
+    found = st.catalog.by_id(function_id)
+    if not isinstance(found, FunctionDesc):
+        raise sql_error("42883", f"function with OID {function_id} does not exist")
+    return found
+
+
+def _of_trigger(st: Statement, trigger: TriggerDesc, table: TableDesc) -> tuple[RoutineCall, tuple[Any, ...]]:
+    """Its call, and the variables from TG_RELID on."""
+    schema = st.catalog.by_id(table.schema_id)
+    arguments = with_bounds(list(trigger.arguments), (0,)) if trigger.arguments else None
+    constants = (table.id, table.name, table.name, schema and schema.name, len(trigger.arguments), arguments)
+    return RoutineCall(trigger.function_id, (), row_type_of(table)), constants

@@ -1,0 +1,95 @@
+"""One session as the others see it (`others.Watched`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from txndb.errors import SessionTimeoutError, TxndbError
+from txndb.ids import physical_us
+from txndb.sql.catalog.activity import SessionState
+from txndb.sql.session.block import Block
+from txndb.sql.session.guard import Guard
+from txndb.sql.session.redaction import for_log
+from txndb.sql.session.transactions import Transactions
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+
+QUERY_CHARS: Final = 1023
+
+
+class Presence:
+    """From a session's beginning to its end."""
+
+    def __init__(self, transactions: Transactions, guard: Guard) -> None:
+        self._transactions = transactions
+        self._guard = guard
+        self._context = transactions.context
+        self._opened_us = self._context.services.wall_us()
+        self.query = ""
+        """The last one."""
+        self.client: tuple[str, int] | None = None
+        self.on_end: Callable[[], None] | None = None
+        """Tells its connection that another session has ended it."""
+
+    @property
+    def process_id(self) -> int:
+        """Its number."""
+        return self._context.info.backend_pid
+
+    @property
+    def role_id(self) -> int:
+        """Who logged in."""
+        return self._context.identity.login.id
+
+    def _block(self) -> Block | None:
+        block = self._transactions.current or self._context.info.running
+        return block if block is not None and (block.lease or block is self._transactions.current) else None
+
+    def state(self) -> SessionState:
+        """What it does."""
+        info, guard, block = self._context.info, self._guard, self._block()
+        state = "idle" if block is None else "idle in transaction" + " (aborted)" * block.failed
+        made = SessionState(
+            process_id=info.backend_pid,
+            database_id=info.database_id,
+            database=info.database,
+            user=self._context.identity.login.name,
+            role_id=self.role_id,
+            application=info.application_name,
+            client=self.client,
+            state="active" if guard.runs or (block is not None and not block.explicit) else state,
+            query=for_log(self.query[:QUERY_CHARS]),
+            opened_us=self._opened_us,
+            query_us=guard.began_us,
+            changed_us=max(self._opened_us, guard.began_us, guard.ended_us),
+            advisory=self._context.locks.held(),
+            wants=self._context.locks.wanted,
+            progress=info.progress,
+            copying=info.copying,
+        )
+        if block is not None and (txn := block.txn) is not None:
+            made.transaction_us, made.attempt, made.age = physical_us(txn.start), txn.attempt, txn.age[0]
+            made.patient, made.asking = txn.patient, txn.asking
+            made.defining = block.own_ddl and block is not self._transactions.current
+        elif block is not None:
+            made.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
+        return made
+
+    def patient_request(self) -> tuple[bytes, int] | None:
+        """The request for locks that it waits for under READ COMMITTED."""
+        block = self._block()
+        txn = block.txn if block is not None else None
+        return (txn.attempt, txn.asking) if txn is not None and txn.patient and txn.asking else None
+
+    def interrupt(self, error: TxndbError) -> None:
+        """End its statement."""
+        self._guard.interrupt(error)
+
+    def signal(self, *, terminate: bool) -> None:
+        """Cancel its statement, or end it; a commit that was sent learns its outcome first (rule M7)."""
+        if not terminate:
+            self._guard.cancel()
+            return
+        self._guard.end(SessionTimeoutError("57P01", "terminating connection due to administrator command"))
+        if self.on_end is not None:
+            self.on_end()

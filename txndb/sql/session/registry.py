@@ -1,0 +1,161 @@
+"""All sessions of the cluster, as one of them sees the others: what they do, ending them, and deadlocks among them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+from txndb.errors import TxndbError, sql_error
+from txndb.sql.bridge import wait
+from txndb.sql.catalog.activity import SessionState, Survey
+from txndb.sql.catalog.descriptors import SIGNAL_BACKEND_ID
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
+from txndb.sql.types.core import BOOL, INT4, INT8
+
+LOOK_AGAIN_S: Final = 0.05
+
+
+class Watched(Protocol):
+    """A session, to the others."""
+
+    @property
+    def process_id(self) -> int:
+        """Its number."""
+
+    @property
+    def role_id(self) -> int:
+        """Who logged in."""
+
+    def state(self) -> SessionState:
+        """What it does."""
+
+    def patient_request(self) -> tuple[bytes, int] | None:
+        """The request for locks that it waits for under READ COMMITTED."""
+
+    def interrupt(self, error: TxndbError) -> None:
+        """End its statement."""
+
+    def signal(self, *, terminate: bool) -> None:
+        """Cancel its statement, or end it."""
+
+
+class Peers(Protocol):
+    """The rest of the cluster."""
+
+    async def survey(self) -> Survey:
+        """Of all nodes that answer, this one too."""
+
+    async def signal(self, process_id: int, *, terminate: bool) -> bool:
+        """Signal a session of another node; whether there is one."""
+
+
+class Sessions:
+    """One node's."""
+
+    def __init__(self) -> None:
+        self.here: dict[Watched, None] = {}
+        self.peers: Peers | None = None
+        self._waiting: dict[Watched, tuple[bytes, int]] = {}
+
+    def states(self) -> list[SessionState]:
+        """Of those on this node."""
+        return [one.state() for one in self.here]
+
+    async def survey(self) -> Survey:
+        """Of all."""
+        return Survey(self.states()) if self.peers is None else await self.peers.survey()
+
+    def signal_here(self, process_id: int, *, terminate: bool) -> bool:
+        """Signal a session of this node; whether there is one."""
+        found = [one for one in self.here if one.process_id == process_id]
+        for one in found:
+            one.signal(terminate=terminate)
+        return bool(found)
+
+    async def signal(self, process_id: int, *, terminate: bool) -> bool:
+        """The same on whichever node."""
+        if self.signal_here(process_id, terminate=terminate):
+            return True
+        return self.peers is not None and await self.peers.signal(process_id, terminate=terminate)
+
+    def somebody_is_stuck(self) -> bool:
+        """Called about once a second: whether a patient request waits that did so the last time."""
+        before = self._waiting
+        self._waiting = {one: request for one in self.here if (request := one.patient_request())}
+        return any(before.get(one) == request for one, request in self._waiting.items())
+
+    async def end_deadlocks(self) -> None:
+        """40P01 to those here who must give way, and still wait for the same."""
+        waiting = self._waiting
+        survey = await self.survey()
+        victims = survey.deadlocked()
+        for one, request in waiting.items():
+            if one.process_id in victims and one.patient_request() == request:
+                others = ", ".join(map(str, survey.blocking()[one.process_id]))
+                detail = f"Process {one.process_id} waits for a row; blocked by process {others}."
+                one.interrupt(sql_error("40P01", "deadlock detected", detail=detail))
+
+
+def _signalling(*, terminate: bool) -> Callable[..., Any]:
+    def signal(context: CatalogContext, process_id: int, wait_ms: int = 0) -> Any:
+        info = context.info
+
+        async def send() -> bool:
+            if not (
+                await _may_signal(context, process_id)
+                and await info.sessions.signal(process_id, terminate=terminate)
+            ):
+                info.locks.warn(f"PID {process_id} is not a PostgreSQL backend process")
+                return False
+            await asyncio.sleep(0)  # it may be this very session
+            return not wait_ms or await _has_ended(info.sessions, process_id, wait_ms / 1000)
+
+        if wait_ms < 0:
+            raise sql_error("22003", '"timeout" must not be negative')
+        return wait(send())
+
+    return signal
+
+
+async def _may_signal(context: CatalogContext, process_id: int) -> bool:
+    """False where nobody can tell whose session it is; 42501 for a stranger's."""
+    may = context.info.authority(context.catalog)
+    if may.superuser:
+        return True
+    survey: Survey = await context.info.sessions.survey()
+    owners = [one.role_id for one in survey.sessions if one.process_id == process_id]
+    for role_id in owners:
+        if may.of(role_id).superuser:
+            may.must_be_superuser("signal a superuser's session")
+        if not (may.acts_for(role_id) or may.acts_for(SIGNAL_BACKEND_ID)):
+            raise sql_error("42501", "must be a member of the session's role, or of pg_signal_backend")
+    return bool(owners)
+
+
+async def _has_ended(sessions: Sessions, process_id: int, within_s: float) -> bool:
+    for _ in range(math.ceil(within_s / LOOK_AGAIN_S)):
+        await asyncio.sleep(min(within_s, LOOK_AGAIN_S))
+        if all(one.process_id != process_id for one in (await sessions.survey()).sessions):
+            return True
+    return False
+
+
+def _blocking_pids(context: CatalogContext, process_id: int) -> Any:
+    async def find() -> list[int]:
+        survey: Survey = await context.info.sessions.survey()
+        return survey.blocking().get(process_id, [])
+
+    return wait(find())
+
+
+def session_functions() -> list[CatalogFunction]:
+    """pg_cancel_backend, pg_terminate_backend, pg_blocking_pids."""
+    rows = (
+        ("pg_cancel_backend", (INT4.oid,), BOOL.oid, _signalling(terminate=False)),
+        ("pg_terminate_backend", (INT4.oid,), BOOL.oid, _signalling(terminate=True)),
+        ("pg_terminate_backend", (INT4.oid, INT8.oid), BOOL.oid, _signalling(terminate=True)),
+        ("pg_blocking_pids", (INT4.oid,), INT4.array, _blocking_pids),
+    )
+    return [CatalogFunction(name, args, result, fn, volatile=True) for name, args, result, fn in rows]

@@ -1,0 +1,79 @@
+"""How a session is opened."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from txndb.errors import TxndbError, sql_error
+from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.catalog.acl.lists import CONNECT
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc
+from txndb.sql.catalog.readset import named
+from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.commands.dispatch import UtilityStatements
+from txndb.sql.routines.runtime import Routines
+from txndb.sql.session.block import reading
+from txndb.sql.session.context import SessionContext
+from txndb.sql.session.services import SqlServices
+from txndb.sql.session.session import Session
+from txndb.sql.session.settings import GUARDED, ROLE, Settings
+from txndb.sql.session.temporary import left_behind
+
+
+async def open_session(
+    services: SqlServices, user: str, database: str, options: dict[str, str] | None = None
+) -> Session:
+    """A session for a role and a database; 28000 for an unknown role, 3D000 for an unknown database."""
+    with reading(services, None) as block:
+        catalog = await block.catalog_for(named("role", user), named("database", database))
+    role = catalog.role(user)
+    if role is None:
+        raise sql_error("28000", f'role "{user}" does not exist')
+    if not role.login:
+        raise sql_error("28000", f'role "{user}" is not permitted to log in')
+    found = catalog.database(database)
+    if found is None:
+        raise sql_error("3D000", f'database "{database}" does not exist')
+    _must_admit(services, Authority(catalog, found.id, role.id), role, found)
+    info = SessionInfo(
+        user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
+    )
+    context = SessionContext(services, info, Settings(services.settings), role)
+    context.functions.catalog = catalog.noting(None)
+    _take_defaults(context.settings, role, found, options or {})
+    context.take_settings()
+    session = Session(context, UtilityStatements())
+    session.env.routines = Routines(session)
+    if found.id not in services.swept:
+        services.swept.add(found.id)
+        try:
+            for schema in left_behind(services, catalog, found.id):
+                with context.identity.acting_as(None, ROOT_ROLE_ID):
+                    await session.execute(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
+        except TxndbError:
+            services.swept.discard(found.id)  # the next session tries again
+    return session
+
+
+def _must_admit(services: SqlServices, may: Authority, role: RoleDesc, database: DatabaseDesc) -> None:
+    if not may.has(database, CONNECT):
+        detail = "User does not have CONNECT privilege."
+        raise sql_error("42501", f'permission denied for database "{database.name}"', detail=detail)
+    limited = role.connection_limit >= 0 and not role.superuser
+    if limited and sum(one.role_id == role.id for one in services.sessions.here) >= role.connection_limit:
+        raise sql_error("53300", f'too many connections for role "{role.name}"')
+
+
+def _take_defaults(
+    settings: Settings, role: RoleDesc, database: DatabaseDesc, options: dict[str, str]
+) -> None:
+    of_database, of_both = ([s for s in database.settings if s.role_id == one] for one in (0, role.id))
+    for one in (*of_database, *role.settings, *of_both):
+        with suppress(TxndbError):  # a time zone that this host does not know must lock nobody out
+            if one.name == ROLE:
+                settings.permit(ROLE, one.value)
+            settings.defaults[one.name] = settings.check(one.name, one.value)
+    for name, value in options.items():
+        if name.lower() in GUARDED:
+            settings.permit(name.lower(), value)
+        settings.defaults[name.lower()] = settings.check(name, value)

@@ -1,0 +1,157 @@
+"""pg_catalog and information_schema: virtual tables and functions that describe the catalogue as PostgreSQL 15 does.
+
+Clients (psql, drivers, object mappers) ask these relations what exists. Every relation PostgreSQL 15 has is here with
+its columns; those about what is not supported are empty. Nothing is read from storage: rows come from the
+statement's catalogue and the session.
+
+Invariants
+1. Oids of types, system relations and operator classes are PostgreSQL's; those of stored objects are their ids.
+2. Rows do not depend on the node that makes them.
+
+Driven by the planner, which finds tables and functions in the registry that `system_schemas` makes, once a node.
+Reference: PostgreSQL 15 documentation, chapters 37 and 54.
+"""
+
+from __future__ import annotations
+
+from functools import cache, partial
+from typing import Final
+
+import msgspec
+
+from txndb.sql.catalog.virtual import CatalogFunction, VirtualSchemas, VirtualTable
+from txndb.sql.system import (
+    activity,
+    builtin,
+    comments,
+    dependencies,
+    domains,
+    information_schema,
+    information_schema_acl,
+    objects,
+    partitions,
+    roles,
+    views,
+)
+from txndb.sql.system.builtin import Builtins, Function
+from txndb.sql.system.functions import catalog_functions, function_functions
+from txndb.sql.system.names import BuiltinNames
+from txndb.sql.system.relations import Maker, read_relations, virtual_table
+from txndb.sql.system.routines import (
+    info_parameters,
+    info_routines,
+    knowing_stored,
+    stored_aggregates,
+    stored_procs,
+)
+from txndb.sql.system.statistics import pg_statistic_ext
+from txndb.sql.system.triggers import info_triggers, pg_trigger
+
+_MAKERS: Final[dict[str, Maker]] = {
+    "pg_am": builtin.pg_am,
+    "pg_attrdef": objects.pg_attrdef,
+    "pg_attribute": objects.pg_attribute,
+    "pg_cast": builtin.pg_cast,
+    "pg_class": objects.pg_class,
+    "pg_collation": builtin.pg_collation,
+    "pg_constraint": domains.pg_constraint,
+    "pg_database": objects.pg_database,
+    "pg_db_role_setting": objects.pg_db_role_setting,
+    "pg_depend": dependencies.pg_depend,
+    "pg_rewrite": dependencies.pg_rewrite,
+    "pg_description": comments.pg_description,
+    "pg_index": objects.pg_index,
+    "pg_indexes": views.pg_indexes,
+    "pg_inherits": partitions.pg_inherits,
+    "pg_partitioned_table": partitions.pg_partitioned_table,
+    "pg_language": builtin.pg_language,
+    "pg_matviews": views.pg_matviews,
+    "pg_namespace": objects.pg_namespace,
+    "pg_opclass": builtin.pg_opclass,
+    "pg_operator": builtin.pg_operator,
+    "pg_opfamily": builtin.pg_opfamily,
+    "pg_sequence": objects.pg_sequence,
+    "pg_shdescription": comments.pg_shdescription,
+    "pg_stat_all_indexes": views.pg_stat_user_indexes,
+    "pg_stat_all_tables": views.pg_stat_user_tables,
+    "pg_stat_database": views.pg_stat_database,
+    "pg_stat_user_indexes": views.pg_stat_user_indexes,
+    "pg_stat_user_tables": views.pg_stat_user_tables,
+    "pg_statio_user_tables": views.pg_stat_user_tables,
+    "pg_statio_all_tables": views.pg_stat_user_tables,
+    "pg_statistic_ext": pg_statistic_ext,
+    "pg_tables": views.pg_tables,
+    "pg_enum": builtin.pg_enum,
+    "pg_range": builtin.pg_range,
+    "pg_tablespace": builtin.pg_tablespace,
+    "pg_timezone_names": views.pg_timezone_names,
+    "pg_trigger": pg_trigger,
+    "triggers": info_triggers,
+    "routines": info_routines,
+    "parameters": info_parameters,
+    "pg_views": views.pg_views,
+    "check_constraints": information_schema.info_check_constraints,
+    "columns": information_schema.info_columns,
+    "constraint_column_usage": information_schema.info_constraint_column_usage,
+    "constraint_table_usage": information_schema.info_constraint_table_usage,
+    "information_schema_catalog_name": information_schema.info_catalog_name,
+    "key_column_usage": information_schema.info_key_column_usage,
+    "referential_constraints": information_schema.info_referential_constraints,
+    "schemata": information_schema.info_schemata,
+    "sequences": information_schema.info_sequences,
+    "table_constraints": information_schema.info_table_constraints,
+    "tables": information_schema.info_tables,
+    "views": information_schema.info_views,
+}
+_SESSION_MAKERS: Final[dict[str, Maker]] = {
+    "pg_cursors": views.pg_cursors,
+    "pg_sequences": views.pg_sequences,
+    "pg_settings": views.pg_settings,
+    "pg_prepared_statements": views.pg_prepared_statements,
+    "pg_extension": views.pg_extension,
+    **activity.MAKERS,
+}
+
+
+def system_schemas() -> VirtualSchemas:
+    """The registry of a node: every system relation and catalogue function."""
+    tables, functions, names = _built_in()
+    registry = VirtualSchemas(tables, functions)
+    registry.names = names
+    return registry
+
+
+@cache
+def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames]:
+    """What all nodes of a process have in common: nothing of it changes."""
+    functions = catalog_functions()
+    builtins = Builtins(Function(0, f.name, f.arg_oids, f.result_oid, "f", f.strict, "s") for f in functions)
+    makers = {
+        **_MAKERS,
+        **roles.MAKERS,
+        **information_schema_acl.MAKERS,
+        "pg_aggregate": lambda view: (*builtins.pg_aggregate(view), *stored_aggregates(builtins, view)),
+        "pg_proc": stored_procs,
+        "pg_type": builtins.pg_type,
+    }
+    relations = read_relations()
+    tables = []
+    for relation in relations:
+        session_maker = _SESSION_MAKERS.get(relation.name)
+        maker = session_maker or makers.get(relation.name)
+        if maker is not None and relation.schema == "information_schema":
+            maker = partial(information_schema_acl.accessible, maker)
+        built_in = builtins.pg_proc if relation.name == "pg_proc" else tuple
+        table = virtual_table(
+            relation, relations, maker, per_session=session_maker is not None, built_in=built_in
+        )
+        of_cluster, of_sequences = relation.name in activity.MAKERS, relation.name == "pg_sequences"
+        tables.append(msgspec.structs.replace(table, of_cluster=of_cluster, of_sequences=of_sequences))
+    return (
+        tables,
+        list(map(knowing_stored, [*functions, *function_functions(builtins)])),
+        BuiltinNames(builtins),
+    )
+
+
+__all__ = ["system_schemas"]

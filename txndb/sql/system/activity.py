@@ -1,0 +1,135 @@
+"""The views of what all sessions of the cluster do: pg_stat_activity, pg_locks, pg_stat_progress_create_index."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from txndb.sql.catalog.activity import AdvisoryLock, SessionState
+from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
+from txndb.sql.system.relations import Maker, Row, View
+from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
+
+
+def _time(unix_us: int) -> int | None:
+    return unix_us - UNIX_EPOCH_US if unix_us else None
+
+
+def _who(one: SessionState) -> dict[str, object]:
+    return {"pid": one.process_id, "datid": one.database_id, "datname": one.database}
+
+
+def _may_watch(view: View, one: SessionState) -> bool:
+    may = view.info.authority(view.catalog)
+    return may.acts_for(one.role_id) or may.acts_for(READ_ALL_STATS_ID)
+
+
+def pg_stat_activity(view: View) -> Iterator[Row]:
+    """Sessions."""
+    blocking = view.info.survey.blocking()
+    for one in view.info.survey.sessions:
+        known = _who(one) | {
+            "usesysid": one.role_id,
+            "usename": one.user,
+            "application_name": one.application,
+        }
+        if not _may_watch(view, one):
+            yield known | {"query": "<insufficient privilege>"}
+            continue
+        wait: tuple[str | None, str | None] = (None, None)
+        if one.state != "active":
+            wait = ("Client", "ClientRead")
+        elif blocking[one.process_id]:
+            wait = ("Lock", "tuple" if one.wants is None else "advisory")
+        address, port = one.client or (None, -1)
+        yield known | {
+            "client_addr": address,
+            "client_port": port,
+            "backend_start": _time(one.opened_us),
+            "xact_start": _time(one.transaction_us),
+            "query_start": _time(one.query_us),
+            "state_change": _time(one.changed_us),
+            "wait_event_type": wait[0],
+            "wait_event": wait[1],
+            "state": one.state,
+            "query": one.query,
+            "backend_type": "client backend",
+        }
+
+
+def pg_locks(view: View) -> Iterator[Row]:
+    """Advisory locks, the tables in which a transaction has locks, and the rows that it waits for."""
+    survey = view.info.survey
+    for one in survey.sessions:
+        yield from (_advisory(one, held, granted=True) for held in one.advisory)
+        if one.wants is not None:
+            yield _advisory(one, one.wants, granted=False)
+    owners = survey.by_attempt()
+    for lock in dict.fromkeys(survey.locks):
+        owner = owners.get(lock.attempt)
+        if owner is None or (lock.blockers and not owner.asking):
+            continue
+        modes = ("ShareLock", "ExclusiveLock") if lock.blockers else ("AccessShareLock", "RowExclusiveLock")
+        yield _holder(owner) | {
+            "locktype": "tuple" if lock.blockers else "relation",
+            "relation": lock.table_id or None,
+            "mode": modes[lock.exclusive],
+            "granted": not lock.blockers,
+        }
+
+
+def _holder(one: SessionState) -> dict[str, object]:
+    transaction = f"{one.process_id}/{one.transaction_us}"
+    return {
+        "database": one.database_id,
+        "pid": one.process_id,
+        "virtualtransaction": transaction,
+        "fastpath": False,
+    }
+
+
+def _advisory(one: SessionState, lock: AdvisoryLock, *, granted: bool) -> Row:
+    """Its name is the count of its numbers, then the database and each number in eight bytes."""
+    name, shared = lock
+    return _holder(one) | {
+        "locktype": "advisory",
+        "classid": int.from_bytes(name[-8:-4] if name[0] == 1 else name[-12:-8], "big"),
+        "objid": int.from_bytes(name[-4:], "big"),
+        "objsubid": name[0],
+        "mode": "ShareLock" if shared else "ExclusiveLock",
+        "granted": granted,
+    }
+
+
+def pg_stat_progress_create_index(view: View) -> Iterator[Row]:
+    """Indexes that are built concurrently."""
+    for one in view.info.survey.sessions:
+        if one.progress is not None and _may_watch(view, one):
+            yield _who(one) | {
+                "relid": one.progress.table_id,
+                "index_relid": one.progress.index_id,
+                "command": "CREATE INDEX CONCURRENTLY",
+                "phase": one.progress.phase,
+                "tuples_total": one.progress.rows_total,
+                "tuples_done": one.progress.rows_done,
+            }
+
+
+def pg_stat_progress_basebackup(view: View) -> Iterator[Row]:
+    """Backups that are written, restored or verified."""
+    for one in view.info.survey.sessions:
+        if one.copying is not None and _may_watch(view, one):
+            yield {
+                "pid": one.process_id,
+                "phase": one.copying.phase,
+                "backup_total": one.copying.bytes_total or None,
+                "backup_streamed": one.copying.bytes_done,
+                "tablespaces_total": one.copying.parts_total,
+                "tablespaces_streamed": one.copying.parts_done,
+            }
+
+
+MAKERS: Final[dict[str, Maker]] = {
+    make.__name__: make
+    for make in (pg_stat_activity, pg_locks, pg_stat_progress_create_index, pg_stat_progress_basebackup)
+}

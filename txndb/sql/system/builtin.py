@@ -1,0 +1,517 @@
+"""pg_type, pg_proc, pg_operator, pg_cast and the other catalogues of what is built in.
+
+Types and operator classes have PostgreSQL's oids, since clients know them; functions and operators are numbered by
+name and argument types, above PostgreSQL's own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, ArgumentDesc, SequenceDesc, TypeDesc
+from txndb.sql.catalog.names import PG_CATALOG_OID
+from txndb.sql.catalog.signatures import argument_oid
+from txndb.sql.functions.aggregates import all_aggregates
+from txndb.sql.functions.operator_table import OPERATORS
+from txndb.sql.functions.registry import FUNCTIONS
+from txndb.sql.functions.srf import SETS
+from txndb.sql.system.relations import Row, View
+from txndb.sql.system.roles import acl_texts
+from txndb.sql.types.casts import all_casts
+from txndb.sql.types.core import (
+    MULTIRANGES,
+    RANGE_ELEMENTS,
+    RECORD,
+    ROW_TYPES,
+    USER_TYPES,
+    all_types,
+    type_by_oid,
+)
+
+_TYPES: Final = Path(__file__).with_name("types.tables")
+INTERNAL: Final = 12
+_FIRST_FUNCTION: Final = 14000
+_FIRST_OPERATOR: Final = 14000
+_FIRST_CAST: Final = 14000
+_CSTRING: Final = 2275
+_INTERNAL: Final = 2281
+"""The type of what is not SQL's; pg_type does not have it."""
+
+# oid, name, operator family, type, name of the family
+OPERATOR_CLASSES: Final = (
+    (1978, "int4_ops", 1976, 23, "integer_ops"),
+    (1979, "int2_ops", 1976, 21, "integer_ops"),
+    (1981, "oid_ops", 1989, 26, "oid_ops"),
+    (3122, "date_ops", 434, 1082, "datetime_ops"),
+    (3123, "float8_ops", 1970, 701, "float_ops"),
+    (3124, "int8_ops", 1976, 20, "integer_ops"),
+    (3125, "numeric_ops", 1988, 1700, "numeric_ops"),
+    (3126, "text_ops", 1994, 25, "text_ops"),
+    (3127, "timestamptz_ops", 434, 1184, "datetime_ops"),
+    (3128, "timestamp_ops", 434, 1114, "datetime_ops"),
+    (10003, "bool_ops", 424, 16, "bool_ops"),
+    (10004, "bpchar_ops", 426, 1042, "bpchar_ops"),
+    (10006, "bytea_ops", 428, 17, "bytea_ops"),
+    (10012, "float4_ops", 1970, 700, "float_ops"),
+    (10028, "name_ops", 1994, 19, "text_ops"),
+    (10065, "uuid_ops", 2968, 2950, "uuid_ops"),
+    (10000, "array_ops", 397, 2277, "array_ops"),
+    (10022, "interval_ops", 1982, 1186, "interval_ops"),
+    (10038, "time_ops", 1996, 1083, "time_ops"),
+    (10041, "timetz_ops", 2000, 1266, "timetz_ops"),
+    (10088, "jsonb_ops", 4033, 3802, "jsonb_ops"),
+    (10002, "bit_ops", 423, 1560, "bit_ops"),
+    (10015, "inet_ops", 1974, 869, "network_ops"),
+    (10043, "varbit_ops", 2002, 1562, "varbit_ops"),
+    (10069, "enum_ops", 3522, 3500, "enum_ops"),
+    (10076, "range_ops", 3901, 3831, "range_ops"),
+)
+OPERATOR_CLASS_BY_TYPE: Final = {type_oid: oid for oid, _, _, type_oid, _ in OPERATOR_CLASSES} | {1043: 3126}
+
+
+class TypeFacts(msgspec.Struct, frozen=True):
+    """What pg_type tells of a type beyond what the type system itself needs."""
+
+    oid: int
+    name: str
+    length: int
+    by_value: bool
+    kind: str
+    category: str
+    preferred: bool
+    delimiter: str
+    align: str
+    storage: str
+    collation: int
+    functions: tuple[str, ...]
+    """typinput typoutput typreceive typsend typmodin typmodout typsubscript; "-" for none."""
+
+
+class _Types(dict[int, TypeFacts]):
+    """Types by oid; all enumerated types are alike, and so are their arrays."""
+
+    def __missing__(self, oid: int) -> TypeFacts:
+        if oid < USER_TYPES:
+            raise KeyError(oid)
+        if oid % 2:
+            return TypeFacts(oid, "", -1, False, "b", "A", False, ",", "i", "x", 0, ())
+        if oid >= ROW_TYPES:
+            return TypeFacts(oid, "", -1, False, "c", "C", False, ",", "d", "x", 0, ())
+        return TypeFacts(oid, "", 4, True, "e", "E", False, ",", "i", "p", 0, ())
+
+
+@lru_cache(maxsize=1)
+def read_types() -> dict[int, TypeFacts]:
+    """The types by oid."""
+    found = _Types()
+    for line in _TYPES.read_text("utf-8").splitlines():
+        if line.startswith("#"):
+            continue
+        w = line.split()
+        facts = TypeFacts(
+            int(w[0]),
+            w[1],
+            int(w[2]),
+            w[3] == "1",
+            w[4],
+            w[5],
+            w[6] == "1",
+            w[7],
+            w[8],
+            w[9],
+            int(w[10]),
+            tuple(w[11:]),
+        )
+        found[facts.oid] = facts
+    return found
+
+
+class Function(msgspec.Struct, frozen=True):
+    """A row of pg_proc."""
+
+    oid: int
+    name: str
+    args: tuple[int, ...]
+    result: int
+    kind: str = "f"
+    strict: bool = True
+    volatility: str = "i"
+    variadic: int = 0
+    returns_set: bool = False
+
+
+_SET_RETURNING: Final = (
+    ("generate_series", (20, 20), 20),
+    ("generate_series", (20, 20, 20), 20),
+    ("generate_series", (23, 23), 23),
+    ("generate_series", (23, 23, 23), 23),
+    ("generate_series", (1114, 1114, 1186), 1114),
+    ("generate_series", (1184, 1184, 1186), 1184),
+    ("generate_series", (1700, 1700), 1700),
+    ("generate_series", (1700, 1700, 1700), 1700),
+    ("generate_subscripts", (2277, 23), 23),
+    ("unnest", (2277,), 2283),
+)
+
+
+def _scalar_functions() -> Iterator[Function]:
+    for name, rows in FUNCTIONS.items():
+        for row in rows:
+            args = row.args if row.variadic is None else (*row.args, row.variadic)
+            volatility = "s" if row.needs == "session" and row.volatility == "i" else row.volatility
+            yield Function(0, name, args, row.result, "f", row.strict, volatility, row.variadic or 0)
+
+
+def _aggregate_functions() -> Iterator[Function]:
+    for name, rows in all_aggregates().items():
+        for row in rows:
+            yield Function(0, name, row.args, row.result, "a", False)
+
+
+def _type_functions() -> Iterator[Function]:
+    """Input, output, receive and send functions; one of each name."""
+    internal = (_INTERNAL,)
+    for facts in read_types().values():
+        own = (facts.oid,)
+        args = ((_CSTRING,), own, internal, own, (1263,), (23,), internal)
+        results = (facts.oid, _CSTRING, facts.oid, 17, 23, _CSTRING, _INTERNAL)
+        for name, given, result in zip(facts.functions, args, results, strict=True):
+            if name != "-":
+                yield Function(0, name, given, result)
+
+
+def number_functions(more: Iterable[Function] = ()) -> tuple[Function, ...]:
+    """All functions, each signature once, numbered."""
+    found: dict[tuple[str, tuple[int, ...]], Function] = {}
+    sets = [Function(0, name, args, result, returns_set=True) for name, args, result in _SET_RETURNING]
+    for name, rows in SETS.items():
+        for row in rows:
+            result = row.columns[0][1] if len(row.columns) == 1 else RECORD.oid
+            sets.append(Function(0, name, row.args, result, "f", row.strict, returns_set=True))
+    sources = (_scalar_functions(), _aggregate_functions(), sets, more)
+    for source in sources:
+        for function in source:
+            found.setdefault((function.name, function.args), function)
+    names = {name for name, _ in found}
+    for function in _type_functions():
+        if function.name not in names:
+            names.add(function.name)
+            found[function.name, function.args] = function
+    ordered = sorted(found.items())
+    return tuple(msgspec.structs.replace(f, oid=_FIRST_FUNCTION + at) for at, (_, f) in enumerate(ordered))
+
+
+class Builtins:
+    """The catalogues of what is built in, over one numbered list of functions."""
+
+    def __init__(self, more: Iterable[Function] = ()) -> None:
+        self.functions = number_functions(more)
+        self.by_oid = {f.oid: f for f in self.functions}
+        self.by_name: dict[str, list[Function]] = {}
+        for function in self.functions:
+            self.by_name.setdefault(function.name, []).append(function)
+
+    def oid_by_name(self, name: str) -> int:
+        """The oid of the first function of that name, 0 for none."""
+        found = self.by_name.get(name)
+        return found[0].oid if found else 0
+
+    def pg_proc(self) -> Iterator[Row]:
+        """Functions."""
+        for f in self.functions:
+            yield {
+                "oid": f.oid,
+                "proname": f.name,
+                "pronamespace": PG_CATALOG_OID,
+                "proowner": ROOT_ROLE_ID,
+                "prolang": INTERNAL,
+                "procost": 1.0,
+                "prorows": 1000.0 if f.returns_set else 0.0,
+                "provariadic": f.variadic,
+                "prokind": f.kind,
+                "proisstrict": f.strict,
+                "proretset": f.returns_set,
+                "provolatile": f.volatility,
+                "proparallel": "s",
+                "pronargs": len(f.args),
+                "prorettype": f.result,
+                "proargtypes": list(f.args),
+                "prosrc": "aggregate_dummy" if f.kind == "a" else f.name,
+            }
+
+    def pg_aggregate(self, view: View) -> Iterator[Row]:
+        """Aggregates; their state is not SQL's."""
+        for f in self.functions:
+            if f.kind == "a":
+                yield {"aggfnoid": f.oid, "aggkind": "n", "aggfinalmodify": "r", "aggmfinalmodify": "r"}
+
+    def pg_type(self, view: View) -> Iterator[Row]:
+        """Types."""
+        facts = read_types()
+        for sql_type in all_types():
+            f = facts[sql_type.oid]
+            oids = [0 if name == "-" else self.oid_by_name(name) for name in f.functions]
+            yield {
+                "oid": f.oid,
+                "typname": f.name,
+                "typnamespace": PG_CATALOG_OID,
+                "typowner": ROOT_ROLE_ID,
+                "typlen": f.length,
+                "typbyval": f.by_value,
+                "typtype": f.kind,
+                "typcategory": f.category,
+                "typispreferred": f.preferred,
+                "typisdefined": True,
+                "typdelim": f.delimiter,
+                "typsubscript": oids[6],
+                "typelem": 18 if f.oid == 19 else sql_type.element,
+                "typarray": sql_type.array,
+                "typinput": oids[0],
+                "typoutput": oids[1],
+                "typreceive": oids[2],
+                "typsend": oids[3],
+                "typmodin": oids[4],
+                "typmodout": oids[5],
+                "typalign": f.align,
+                "typstorage": f.storage,
+                "typtypmod": -1,
+                "typcollation": f.collation,
+            }
+        yield from self._stored_types(view)
+
+    def _stored_types(self, view: View) -> Iterator[Row]:
+        catalog, here = view.catalog, view.info.database_id
+        relations = [found for found in catalog.relations(here) if not isinstance(found, SequenceDesc)]
+        rows = [
+            TypeDesc(found.id, here, found.schema_id, found.name, composite=True, owner_id=found.owner_id)
+            for found in relations
+        ]
+        for stored in (*catalog.types(here), *rows):
+            if stored.base_oid:
+                row = {**self._domain_row(stored, read_types()[stored.base_oid]), "typarray": stored.oid + 1}
+                below = argument_oid(catalog, ArgumentDesc("", stored.base_oid, stored.domain_id))
+                row = {**row, "typbasetype": below, "typtypmod": -1} if stored.domain_id else row
+            else:
+                row = dict(self._composite_row(stored) if stored.composite else self._enum_row(stored))
+            yield {**row, "typacl": acl_texts(view, stored.acl)}
+            yield self._enum_row(stored, array=True)
+
+    def _composite_row(self, stored: TypeDesc) -> Row:
+        functions = {"typinput": "in", "typoutput": "out", "typreceive": "recv", "typsend": "send"}
+        return {
+            **self._enum_row(stored),
+            **{column: self.oid_by_name(f"record_{word}") for column, word in functions.items()},
+            "typlen": -1,
+            "typbyval": False,
+            "typtype": "c",
+            "typcategory": "C",
+            "typrelid": stored.id,
+            "typalign": "d",
+            "typstorage": "x",
+        }
+
+    def _domain_row(self, stored: TypeDesc, below: TypeFacts) -> Row:
+        return {
+            "oid": stored.oid,
+            "typname": stored.name,
+            "typnamespace": stored.schema_id,
+            "typowner": stored.owner_id,
+            "typlen": below.length,
+            "typbyval": below.by_value,
+            "typtype": "d",
+            "typcategory": below.category,
+            "typisdefined": True,
+            "typdelim": ",",
+            "typinput": self.oid_by_name("domain_in"),
+            "typoutput": self.oid_by_name(below.functions[1]) if below.functions else 0,
+            "typreceive": self.oid_by_name("domain_recv"),
+            "typalign": below.align,
+            "typstorage": below.storage,
+            "typnotnull": stored.not_null,
+            "typbasetype": stored.base_oid,
+            "typtypmod": stored.typmod,
+            "typcollation": below.collation,
+            "typdefault": stored.default,
+            "typdefaultbin": stored.default,
+        }
+
+    def _enum_row(self, stored: TypeDesc, *, array: bool = False) -> Row:
+        """An enumerated type, or that of its arrays."""
+        word = "array" if array else "enum"
+        return {
+            "oid": stored.oid + array,
+            "typname": "_" * array + stored.name,
+            "typnamespace": stored.schema_id,
+            "typowner": stored.owner_id,
+            "typlen": -1 if array else 4,
+            "typbyval": not array,
+            "typtype": "b" if array else "e",
+            "typcategory": "A" if array else "E",
+            "typispreferred": False,
+            "typisdefined": True,
+            "typdelim": ",",
+            "typsubscript": self.oid_by_name("array_subscript_handler") if array else 0,
+            "typelem": stored.oid if array else 0,
+            "typarray": 0 if array else stored.oid + 1,
+            "typinput": self.oid_by_name(f"{word}_in"),
+            "typoutput": self.oid_by_name(f"{word}_out"),
+            "typreceive": self.oid_by_name(f"{word}_recv"),
+            "typsend": self.oid_by_name(f"{word}_send"),
+            "typalign": "i",
+            "typstorage": "x" if array else "p",
+            "typtypmod": -1,
+        }
+
+
+def pg_range(view: View) -> Iterator[Row]:
+    """Range types."""
+    for several, oid in MULTIRANGES.items():
+        element = RANGE_ELEMENTS[oid]
+        yield {
+            "rngmultitypid": several,
+            "rngtypid": oid,
+            "rngsubtype": element,
+            "rngcollation": 0,
+            "rngsubopc": OPERATOR_CLASS_BY_TYPE[element],
+        }
+
+
+def pg_enum(view: View) -> Iterator[Row]:
+    """The labels of enumerated types."""
+    for stored in view.catalog.types(view.info.database_id):
+        for at, label in enumerate(stored.labels, 1):
+            yield {
+                "oid": stored.oid + (at << 16),
+                "enumtypid": stored.oid,
+                "enumsortorder": float(at),
+                "enumlabel": label.name,
+            }
+
+
+def pg_operator(view: View) -> Iterator[Row]:
+    """Operators."""
+    rows = [(name, row.args, row.result) for name, overloads in OPERATORS.items() for row in overloads]
+    for at, (name, args, result) in enumerate(sorted(rows)):
+        yield {
+            "oid": _FIRST_OPERATOR + at,
+            "oprname": name,
+            "oprnamespace": PG_CATALOG_OID,
+            "oprowner": ROOT_ROLE_ID,
+            "oprkind": "b" if len(args) == 2 else "l",
+            "oprleft": args[0] if len(args) == 2 else 0,
+            "oprright": args[-1],
+            "oprresult": result,
+        }
+
+
+def pg_cast(view: View) -> Iterator[Row]:
+    """Casts."""
+    for at, (source, target, context, changes) in enumerate(sorted(all_casts())):
+        yield {
+            "oid": _FIRST_CAST + at,
+            "castsource": source,
+            "casttarget": target,
+            "castcontext": context[0],
+            "castmethod": "f" if changes else "b",
+        }
+
+
+INVERTED_CLASSES: Final = {
+    "array_ops": (10064, 2277, True),
+    "jsonb_ops": (10090, 3802, True),
+    "jsonb_path_ops": (10091, 3802, False),
+    "tsvector_ops": (10073, 3614, True),
+    "gin_trgm_ops": (14200, 25, False),
+}
+"""Oid, type, and whether it is the type's default."""
+
+
+def pg_opclass(view: View) -> Iterator[Row]:
+    """The default classes of ordered types, and those of inverted indexes."""
+    rows = [
+        (oid, "btree", name, family, type_oid, True) for oid, name, family, type_oid, _ in OPERATOR_CLASSES
+    ]
+    rows += [
+        (oid, "gin", name, 0, type_oid, usual) for name, (oid, type_oid, usual) in INVERTED_CLASSES.items()
+    ]
+    for oid, method, name, family, type_oid, usual in rows:
+        yield {
+            "oid": oid,
+            "opcmethod": INDEX_METHODS[method],
+            "opcname": name,
+            "opcnamespace": PG_CATALOG_OID,
+            "opcowner": ROOT_ROLE_ID,
+            "opcfamily": family,
+            "opcintype": type_oid,
+            "opcdefault": usual,
+        }
+
+
+def pg_opfamily(view: View) -> Iterator[Row]:
+    """Families of the classes."""
+    for oid, name in sorted({family: name for _, _, family, _, name in OPERATOR_CLASSES}.items()):
+        yield {
+            "oid": oid,
+            "opfmethod": 403,
+            "opfname": name,
+            "opfnamespace": PG_CATALOG_OID,
+            "opfowner": ROOT_ROLE_ID,
+        }
+
+
+def pg_am(view: View) -> Iterator[Row]:
+    """Access methods."""
+    yield {"oid": 2, "amname": "heap", "amtype": "t"}
+    for name, oid in INDEX_METHODS.items():
+        yield {"oid": oid, "amname": name, "amtype": "i"}
+
+
+LANGUAGES: Final = {"internal": INTERNAL, "sql": 14, "plpgsql": 13540}
+
+
+def pg_language(view: View) -> Iterator[Row]:
+    """What functions are written in."""
+    for name, oid in LANGUAGES.items():
+        yield {
+            "oid": oid,
+            "lanname": name,
+            "lanowner": ROOT_ROLE_ID,
+            "lanispl": name == "plpgsql",
+            "lanpltrusted": oid != INTERNAL,
+        }
+
+
+def pg_tablespace(view: View) -> Iterator[Row]:
+    """The one place where data is, under the names clients expect."""
+    yield {"oid": 1663, "spcname": "pg_default", "spcowner": ROOT_ROLE_ID}
+    yield {"oid": 1664, "spcname": "pg_global", "spcowner": ROOT_ROLE_ID}
+
+
+def pg_collation(view: View) -> Iterator[Row]:
+    """Text is compared by code point, whatever the collation is called."""
+    for oid, name, provider, locale in (
+        (100, "default", "d", None),
+        (950, "C", "c", "C"),
+        (951, "POSIX", "c", "POSIX"),
+    ):
+        yield {
+            "oid": oid,
+            "collname": name,
+            "collnamespace": PG_CATALOG_OID,
+            "collowner": ROOT_ROLE_ID,
+            "collprovider": provider,
+            "collisdeterministic": True,
+            "collencoding": -1,
+            "collcollate": locale,
+            "collctype": locale,
+        }
+
+
+def type_names(args: Iterable[int]) -> str:
+    """Type names as a function's argument list."""
+    return ", ".join("internal" if oid == _INTERNAL else str(type_by_oid(oid)) for oid in args)

@@ -1,0 +1,441 @@
+"""information_schema: the SQL standard's view of the same catalogue.
+
+System schemas are listed too, as in PostgreSQL; what is not supported (views, routines, domains) has no rows.
+Reference: ISO/IEC 9075-11.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, Final
+
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, SequenceDesc, TableDesc, TypeDesc
+from txndb.sql.catalog.mentions import PUBLIC
+from txndb.sql.system.objects import (
+    ACTION_NAMES,
+    check_columns,
+    default_text,
+    indexes_of,
+    schema_name,
+    schemas,
+    sequence_type,
+)
+from txndb.sql.system.objects import parenthesised as in_parentheses
+from txndb.sql.system.relations import Relation, Row, View
+from txndb.sql.system.viewtext import definition
+from txndb.sql.types.core import (
+    USER_TYPES,
+    character_length,
+    find_type,
+    format_type,
+    numeric_precision_scale,
+    type_owner,
+)
+from txndb.sql.types.datetime.interval import fields_of
+
+_BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
+_CHARACTER_OCTETS_MAX: Final = 1 << 30
+_TEMPORAL: Final = frozenset((1082, 1114, 1184, 1186))
+_DATABASES_KEPT: Final = 16
+
+
+def info_schemata(view: View) -> Iterator[Row]:
+    """Schemas."""
+    for _, name, owner in schemas(view):
+        role = view.catalog.by_id(owner)
+        yield {
+            "catalog_name": view.info.database,
+            "schema_name": name,
+            "schema_owner": role.name if role is not None else None,
+        }
+
+
+def _table_row(view: View, schema: str, name: str, kind: str, insertable: str) -> Row:
+    return {
+        "table_catalog": view.info.database,
+        "table_schema": schema,
+        "table_name": name,
+        "table_type": kind,
+        "is_insertable_into": insertable,
+        "is_typed": "NO",
+    }
+
+
+def info_tables(view: View) -> Iterator[Row]:
+    """Tables, and the system's tables and views."""
+    for relation in view.relations:
+        kind = "VIEW" if relation.kind == "v" else "BASE TABLE"
+        yield _table_row(view, relation.schema, relation.name, kind, "NO")
+    for table in view.catalog.tables(view.info.database_id):
+        if not table.query:
+            yield _table_row(view, schema_name(view, table.schema_id), table.name, "BASE TABLE", "YES")
+    for found in view.catalog.views(view.info.database_id):
+        yield _table_row(
+            view, schema_name(view, found.schema_id), found.name, "VIEW", "YES" if found.writable else "NO"
+        )
+
+
+def info_views(view: View) -> Iterator[Row]:
+    """Views."""
+    for relation in view.relations:
+        if relation.kind == "v":
+            yield _view_row(view, relation.schema, relation.name, None)
+    for found in view.catalog.views(view.info.database_id):
+        instead = {event for t in found.triggers if t.timing == "INSTEAD" for event in t.events}
+        able = {
+            "is_updatable": found.writable,
+            "is_insertable_into": found.writable,
+            "is_trigger_updatable": "UPDATE" in instead,
+            "is_trigger_deletable": "DELETE" in instead,
+            "is_trigger_insertable_into": "INSERT" in instead,
+        }
+        yield {
+            **_view_row(
+                view, schema_name(view, found.schema_id), found.name, definition(view.catalog, found, PUBLIC)
+            ),
+            **{column: "YES" if value else "NO" for column, value in able.items()},
+            "check_option": dict(found.options).get("check_option", "none").upper(),
+        }
+
+
+def _view_row(view: View, schema: str, name: str, text: str | None) -> Row:
+    return {
+        "table_catalog": view.info.database,
+        "table_schema": schema,
+        "table_name": name,
+        "view_definition": text,
+        "check_option": "NONE",
+        "is_updatable": "NO",
+        "is_insertable_into": "NO",
+        "is_trigger_updatable": "NO",
+        "is_trigger_deletable": "NO",
+        "is_trigger_insertable_into": "NO",
+    }
+
+
+def _sizes(type_oid: int, typmod: int) -> dict[str, Any]:
+    """The columns that say how large values are."""
+    if type_oid in (1042, 1043):
+        length = character_length(typmod)
+        if length < 0:
+            return {"character_octet_length": _CHARACTER_OCTETS_MAX}
+        return {"character_maximum_length": length, "character_octet_length": 4 * length}
+    if type_oid == 25:
+        return {"character_octet_length": _CHARACTER_OCTETS_MAX}
+    if type_oid in _BITS:
+        scale = None if type_oid in (700, 701) else 0
+        return {"numeric_precision": _BITS[type_oid], "numeric_precision_radix": 2, "numeric_scale": scale}
+    if type_oid == 1700:
+        precision, scale = numeric_precision_scale(typmod) if typmod >= 0 else (None, None)
+        return {"numeric_precision": precision, "numeric_precision_radix": 10, "numeric_scale": scale}
+    if type_oid == 1186 and typmod >= 0:
+        fields, precision = fields_of(typmod).upper(), typmod & 0xFFFF
+        known = precision <= 6
+        if fields and known:
+            fields += f"({precision})"
+        return {"datetime_precision": precision if known else 6, "interval_type": fields or None}
+    if type_oid in _TEMPORAL:
+        return {"datetime_precision": 0 if type_oid == 1082 else typmod if typmod >= 0 else 6}
+    return {}
+
+
+def _column_row(
+    database: str, schema: str, table: str, name: str, number: int, type_oid: int, typmod: int
+) -> dict[str, Any]:
+    found = find_type(type_oid)
+    array = found is not None and found.category == "A" and bool(found.element) and type_oid not in (22, 30)
+    return {
+        "table_catalog": database,
+        "table_schema": schema,
+        "table_name": table,
+        "column_name": name,
+        "ordinal_position": number,
+        "data_type": "ARRAY" if array else "character" if type_oid == 1042 else format_type(type_oid),
+        **_sizes(type_oid, typmod),
+        "udt_catalog": database,
+        "udt_schema": "pg_catalog",
+        "udt_name": found.name if found is not None else None,
+        "dtd_identifier": str(number),
+        "is_self_referencing": "NO",
+        "is_identity": "NO",
+        "identity_cycle": "NO",
+        "is_generated": "NEVER",
+    }
+
+
+@lru_cache(maxsize=_DATABASES_KEPT)
+def _system_columns(relations: tuple[Relation, ...], database: str) -> list[Row]:
+    """The columns of the system's own relations: some thousands, the same for ever."""
+    return [
+        {
+            **_column_row(database, relation.schema, relation.name, found.name, number, found.type_oid, -1),
+            "is_nullable": "NO" if found.not_null else "YES",
+            "is_updatable": "NO",
+        }
+        for relation in relations
+        for number, found in enumerate(relation.columns, 1)
+    ]
+
+
+def _stored_type(view: View, type_oid: int, domain_id: int = 0) -> dict[str, Any]:
+    """What is different in a column of a user's type."""
+    domain = view.catalog.by_id(domain_id) if domain_id else None
+    if isinstance(domain, TypeDesc):
+        return {
+            "domain_catalog": view.info.database,
+            "domain_schema": schema_name(view, domain.schema_id),
+            "domain_name": domain.name,
+        }
+    stored = view.catalog.by_id(type_owner(type_oid)) if type_oid >= USER_TYPES else None
+    if not isinstance(stored, TypeDesc | TableDesc):
+        return {}
+    return {
+        "data_type": "ARRAY" if type_oid % 2 else "USER-DEFINED",
+        "udt_schema": schema_name(view, stored.schema_id),
+        "udt_name": "_" * (type_oid % 2) + stored.name,
+    }
+
+
+def _identity(view: View, column: ColumnDesc) -> dict[str, Any]:
+    """What is said of GENERATED … AS IDENTITY."""
+    sequence = view.catalog.by_id(column.sequence_id) if column.identity else None
+    if not isinstance(sequence, SequenceDesc):
+        return {}
+    return {
+        "is_identity": "YES",
+        "identity_generation": "ALWAYS" if column.identity == "a" else "BY DEFAULT",
+        "identity_start": str(sequence.start),
+        "identity_increment": str(sequence.increment),
+        "identity_maximum": str(sequence.max_value),
+        "identity_minimum": str(sequence.lowest),
+        "identity_cycle": "YES" if sequence.cycle else "NO",
+    }
+
+
+def _is_identity(view: View, sequence: SequenceDesc) -> bool:
+    owner = view.catalog.by_id(sequence.owner_table_id) if sequence.owner_table_id else None
+    return isinstance(owner, TableDesc) and any(
+        column.sequence_id == sequence.id and column.identity for column in owner.columns
+    )
+
+
+def info_columns(view: View) -> Iterator[Row]:
+    """Columns."""
+    yield from _system_columns(view.relations, view.info.database)
+    yield from _view_columns(view)
+    for table in view.catalog.tables(view.info.database_id):
+        schema = schema_name(view, table.schema_id)
+        for column in table.columns:
+            if not column.hidden:
+                row = _column_row(
+                    view.info.database,
+                    schema,
+                    table.name,
+                    column.name,
+                    column.position + 1,
+                    column.type_oid,
+                    column.typmod,
+                )
+                yield {
+                    **row,
+                    **_stored_type(view, column.type_oid, column.domain_id),
+                    "column_default": None
+                    if column.generated or column.identity
+                    else default_text(view, column),
+                    **_identity(view, column),
+                    "is_nullable": "NO" if column.not_null else "YES",
+                    "is_generated": "NEVER" if column.generated is None else "ALWAYS",
+                    "generation_expression": column.generated,
+                    "is_updatable": "YES",
+                }
+
+
+def _view_columns(view: View) -> Iterator[Row]:
+    for found in view.catalog.views(view.info.database_id):
+        schema = schema_name(view, found.schema_id)
+        for column in found.columns:
+            number, kind = column.position + 1, column.type_oid
+            row = _column_row(
+                view.info.database, schema, found.name, column.name, number, kind, column.typmod
+            )
+            yield {
+                **row,
+                **_stored_type(view, kind),
+                "is_nullable": "YES",
+                "is_updatable": "YES" if column.position in found.writable else "NO",
+            }
+
+
+def _constraints(table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:
+    """(name, type, attnums) of the constraints, NOT NULL ones included, as the standard has them."""
+    for index, primary in indexes_of(table):
+        if primary or (index.constraint and not index.operators):
+            yield index.name, "PRIMARY KEY" if primary else "UNIQUE", _numbers(index)
+    for check in table.checks:
+        yield check.name, "CHECK", check_columns(table, check.expression)
+    for key in table.foreign_keys:
+        yield key.name, "FOREIGN KEY", [position + 1 for position in key.columns]
+    for column in table.columns:
+        if column.not_null and not column.hidden:
+            yield _not_null_name(table, column.position + 1), "CHECK", [column.position + 1]
+
+
+def _numbers(index: IndexDesc) -> list[int]:
+    return [position + 1 for position in index.columns]
+
+
+def _not_null_name(table: TableDesc, number: int) -> str:
+    return f"{table.schema_id}_{table.id}_{number}_not_null"
+
+
+def _constraint_row(view: View, table: TableDesc, name: str) -> dict[str, Any]:
+    return {
+        "constraint_catalog": view.info.database,
+        "constraint_schema": schema_name(view, table.schema_id),
+        "constraint_name": name,
+    }
+
+
+def _table_of(view: View, table: TableDesc) -> dict[str, Any]:
+    return {
+        "table_catalog": view.info.database,
+        "table_schema": schema_name(view, table.schema_id),
+        "table_name": table.name,
+    }
+
+
+def info_table_constraints(view: View) -> Iterator[Row]:
+    """Constraints."""
+    for table in view.catalog.tables(view.info.database_id):
+        deferrals = {index.name: index.deferral for index in table.indexes}
+        deferrals.update({key.name: key.deferral for key in table.foreign_keys})
+        alike = [index.name for index in table.indexes if not index.nulls_distinct]
+        for name, kind, _ in _constraints(table):
+            deferral = deferrals.get(name, "")
+            yield {
+                **_constraint_row(view, table, name),
+                **_table_of(view, table),
+                "constraint_type": kind,
+                "is_deferrable": "YES" if deferral else "NO",
+                "initially_deferred": "YES" if deferral == "d" else "NO",
+                "enforced": "YES",
+                "nulls_distinct": None if kind != "UNIQUE" else "NO" if name in alike else "YES",
+            }
+
+
+def info_referential_constraints(view: View) -> Iterator[Row]:
+    """Foreign keys."""
+    for table in view.catalog.tables(view.info.database_id):
+        for key in table.foreign_keys:
+            parent = view.catalog.by_id(key.table_id)
+            assert isinstance(parent, TableDesc)
+            index = parent.referenced_index(key.referenced)
+            named = index is not None and index.constraint
+            yield {
+                **_constraint_row(view, table, key.name),
+                "unique_constraint_catalog": view.info.database if named else None,
+                "unique_constraint_schema": schema_name(view, parent.schema_id) if named else None,
+                "unique_constraint_name": index.name if index is not None and named else None,
+                "match_option": "FULL" if key.match == "f" else "NONE",
+                "update_rule": ACTION_NAMES[key.on_update],
+                "delete_rule": ACTION_NAMES[key.on_delete],
+            }
+
+
+def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
+    """Where the columns of a foreign key stand in the key that it refers to."""
+    for key in table.foreign_keys:
+        parent = view.catalog.by_id(key.table_id)
+        if key.name == name and isinstance(parent, TableDesc):
+            index = parent.referenced_index(key.referenced)
+            return [None if index is None else index.columns.index(p) + 1 for p in key.referenced]
+    return []
+
+
+def info_check_constraints(view: View) -> Iterator[Row]:
+    """CHECK constraints and NOT NULL."""
+    for table in view.catalog.tables(view.info.database_id):
+        for check in table.checks:
+            yield {
+                **_constraint_row(view, table, check.name),
+                "check_clause": f"({in_parentheses(check.expression)})",
+            }
+        for column in table.columns:
+            if column.not_null and not column.hidden:
+                name = _not_null_name(table, column.position + 1)
+                yield {**_constraint_row(view, table, name), "check_clause": f"{column.name} IS NOT NULL"}
+
+
+def info_key_column_usage(view: View) -> Iterator[Row]:
+    """Columns of PRIMARY KEY, UNIQUE and FOREIGN KEY constraints."""
+    for table in view.catalog.tables(view.info.database_id):
+        for name, kind, numbers in _constraints(table):
+            if kind != "CHECK":
+                places = _places_in_key(view, table, name) if kind == "FOREIGN KEY" else [None] * len(numbers)
+                for at, number in enumerate(numbers, 1):
+                    yield {
+                        **_constraint_row(view, table, name),
+                        **_table_of(view, table),
+                        "column_name": table.column_at(number - 1).name,
+                        "ordinal_position": at,
+                        "position_in_unique_constraint": places[at - 1],
+                    }
+
+
+def info_constraint_column_usage(view: View) -> Iterator[Row]:
+    """Columns that constraints name."""
+    for table in view.catalog.tables(view.info.database_id):
+        for name, kind, numbers in _constraints(table):
+            if kind == "FOREIGN KEY" or (kind == "CHECK" and name.endswith("_not_null")):
+                continue
+            for number in numbers:
+                column = table.column_at(number - 1).name
+                yield {**_constraint_row(view, table, name), **_table_of(view, table), "column_name": column}
+        for key in table.foreign_keys:
+            parent = view.catalog.by_id(key.table_id)
+            assert isinstance(parent, TableDesc)
+            for position in key.referenced:
+                yield {
+                    **_constraint_row(view, table, key.name),
+                    **_table_of(view, parent),
+                    "column_name": parent.column_at(position).name,
+                }
+
+
+def info_constraint_table_usage(view: View) -> Iterator[Row]:
+    """Tables that keys belong to, or refer to."""
+    for table in view.catalog.tables(view.info.database_id):
+        for name, kind, _ in _constraints(table):
+            if kind not in ("CHECK", "FOREIGN KEY"):
+                yield {**_constraint_row(view, table, name), **_table_of(view, table)}
+        for key in table.foreign_keys:
+            parent = view.catalog.by_id(key.table_id)
+            assert isinstance(parent, TableDesc)
+            yield {**_constraint_row(view, table, key.name), **_table_of(view, parent)}
+
+
+def info_sequences(view: View) -> Iterator[Row]:
+    """Sequences."""
+    for sequence in view.catalog.sequences(view.info.database_id):
+        if _is_identity(view, sequence):
+            continue
+        yield {
+            "sequence_catalog": view.info.database,
+            "sequence_schema": schema_name(view, sequence.schema_id),
+            "sequence_name": sequence.name,
+            "data_type": sequence_type(sequence),
+            "numeric_precision": _BITS[sequence.type_oid],
+            "numeric_precision_radix": 2,
+            "numeric_scale": 0,
+            "start_value": str(sequence.start),
+            "minimum_value": "1" if sequence.increment > 0 else str(-(2**63)),
+            "maximum_value": str(sequence.max_value),
+            "increment": str(sequence.increment),
+            "cycle_option": "NO",
+        }
+
+
+def info_catalog_name(view: View) -> Iterator[Row]:
+    """The database."""
+    yield {"catalog_name": view.info.database}

@@ -1,0 +1,152 @@
+"""Rights in information_schema: its relations about them, and that it shows a role only what that has a right on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Final
+
+from txndb.sql.catalog.acl.checker import Authority, role_name
+from txndb.sql.catalog.acl.lists import ALL, USAGE, WORDS, Owned, acl_of, merged
+from txndb.sql.catalog.descriptors import (
+    PUBLIC,
+    Acl,
+    FunctionDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.system.objects import schema_name
+from txndb.sql.system.relations import Maker, Row, View
+from txndb.sql.system.roles import all_roles
+
+
+def _yes(truth: bool) -> str:
+    return "YES" if truth else "NO"
+
+
+def _place(
+    view: View, prefix: str, found: TableDesc | ViewDesc | SequenceDesc | FunctionDesc | TypeDesc
+) -> dict[str, str]:
+    parts = {"catalog": view.info.database, "schema": schema_name(view, found.schema_id), "name": found.name}
+    return {f"{prefix}_{part}": value for part, value in parts.items()}
+
+
+def _granted(view: View, owner_id: int, acl: Acl, letters: str, to_public: bool) -> Iterator[dict[str, str]]:
+    """What the current user has given or was given; with `to_public`, also what everybody was."""
+    may = view.info.authority(view.catalog)
+    for item in acl:
+        public = item.grantee_id == PUBLIC
+        if may.acts_for(item.grantor_id) or (to_public if public else may.acts_for(item.grantee_id)):
+            owns = may.of(item.grantee_id).acts_for(owner_id)
+            for letter in filter(letters.__contains__, item.rights):
+                yield {
+                    "grantor": role_name(view.catalog, item.grantor_id),
+                    "grantee": "PUBLIC" if public else role_name(view.catalog, item.grantee_id),
+                    "privilege_type": WORDS[letter],
+                    "is_grantable": _yes(owns or letter in item.options),
+                }
+
+
+def _tables(view: View) -> list[TableDesc | ViewDesc]:
+    here = view.info.database_id
+    return [*(table for table in view.catalog.tables(here) if not table.query), *view.catalog.views(here)]
+
+
+def _on_tables(to_public: bool, view: View) -> Iterator[Row]:
+    for found in _tables(view):
+        for row in _granted(view, found.owner_id, acl_of(found), ALL["table"], to_public):
+            yield (
+                row
+                | _place(view, "table", found)
+                | {"with_hierarchy": _yes(row["privilege_type"] == "SELECT")}
+            )
+
+
+def _on_columns(to_public: bool, view: View) -> Iterator[Row]:
+    for found in _tables(view):
+        for column in [one for one in found.columns if not one.hidden]:
+            for row in _granted(
+                view, found.owner_id, merged(acl_of(found) + column.acl), ALL["column"], to_public
+            ):
+                yield row | _place(view, "table", found) | {"column_name": column.name}
+
+
+def _on_routines(to_public: bool, view: View) -> Iterator[Row]:
+    for found in view.catalog.functions(view.info.database_id):
+        place = _place(view, "routine", found) | _place(view, "specific", found)
+        for row in _granted(view, found.owner_id, acl_of(found), ALL["function"], to_public):
+            yield row | place | {"specific_name": f"{found.name}_{found.id}"}
+
+
+def _of_usage(to_public: bool, view: View) -> Iterator[Row]:
+    here = view.info.database_id
+    objects: list[SequenceDesc | TypeDesc] = [
+        *view.catalog.sequences(here),
+        *(one for one in view.catalog.types(here) if one.base_oid),
+    ]
+    for found in objects:
+        kind = "DOMAIN" if isinstance(found, TypeDesc) else "SEQUENCE"
+        for row in _granted(view, found.owner_id, acl_of(found), USAGE, to_public):
+            yield row | _place(view, "object", found) | {"object_type": kind}
+
+
+def _enabled_roles(view: View) -> Iterator[Row]:
+    may = view.info.authority(view.catalog)
+    return ({"role_name": role.name} for role in all_roles(view) if may.acts_for(role.id))
+
+
+def _applicable_roles(only_admin: bool, view: View) -> Iterator[Row]:
+    may = view.info.authority(view.catalog)
+    for role in all_roles(view):
+        for one in role.memberships if may.acts_for(role.id) else ():
+            if one.admin or not only_admin:
+                yield {
+                    "grantee": role.name,
+                    "role_name": role_name(view.catalog, one.role_id),
+                    "is_grantable": _yes(one.admin),
+                }
+
+
+_BY_KIND: Final = {"table": _on_tables, "column": _on_columns, "routine": _on_routines, "usage": _of_usage}
+MAKERS: Final[dict[str, Maker]] = {
+    **{f"{kind}_privileges": partial(make, True) for kind, make in _BY_KIND.items()},
+    **{f"role_{kind}_grants": partial(make, False) for kind, make in _BY_KIND.items()},
+    "enabled_roles": _enabled_roles,
+    "applicable_roles": partial(_applicable_roles, False),
+    "administrable_role_authorizations": partial(_applicable_roles, True),
+}
+
+
+def _subject(view: View, row: Row) -> Owned | None:
+    """The stored object that a row is about."""
+    catalog, here = view.catalog, view.info.database_id
+    if "specific_name" in row:
+        found = catalog.by_id(int(row["specific_name"].rpartition("_")[2]))
+        return found if isinstance(found, FunctionDesc) else None
+    for schema, name in (
+        ("table_schema", "table_name"),
+        ("sequence_schema", "sequence_name"),
+        ("event_object_schema", "event_object_table"),
+    ):
+        if name in row and (stored := catalog.schema(row[schema], here)):
+            return catalog.relation(here, row[name], stored.id)
+    return catalog.schema(row["schema_name"], here) if "schema_name" in row else None
+
+
+def _is_shown(view: View, may: Authority, row: Row) -> bool:
+    found = _subject(view, row)
+    if found is None or may.owns(found) or may.rights(found):
+        return True
+    return any(
+        may.given(one.acl)
+        for one in getattr(found, "columns", ())
+        if row.get("column_name", one.name) == one.name
+    )
+
+
+def accessible(make: Maker, view: View) -> Iterable[Row]:
+    """Those of a maker's rows that are about something that the current user owns, or has any right on."""
+    may = view.info.authority(view.catalog)
+    return make(view) if may.superuser else [row for row in make(view) if _is_shown(view, may, row)]

@@ -1,0 +1,722 @@
+"""pg_class, pg_attribute, pg_index, pg_constraint and the other catalogues that describe stored objects.
+
+Oids are descriptors' ids. What has no id of its own – a CHECK constraint, a column's default – gets one above 2^31,
+made of its table's id and its place, so that it is the same on every node and in every statement.
+A column's attnum is its position + 1: positions are never reused, so neither are attnums.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from itertools import accumulate
+from typing import Any, Final
+
+from txndb.sql.catalog.acl.checker import as_in
+from txndb.sql.catalog.acl.lists import acl_of
+from txndb.sql.catalog.descriptors import (
+    FIRST_USER_ID,
+    INDEX_METHODS,
+    PUBLIC_SCHEMA_ID,
+    ROOT_ROLE_ID,
+    ColumnDesc,
+    ForeignKeyDesc,
+    IndexDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.inheritance import check_givers, column_givers, index_above
+from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
+from txndb.sql.catalog.signatures import argument_oid
+from txndb.sql.catalog.snapshot import Relation
+from txndb.sql.parse.tokens import tokenize
+from txndb.sql.system.builtin import (
+    INVERTED_CLASSES,
+    OPERATOR_CLASS_BY_TYPE,
+    TypeFacts,
+    read_types,
+)
+from txndb.sql.system.relations import Row, View
+from txndb.sql.system.roles import acl_texts
+from txndb.sql.types.core import ROW_TYPES, USER_TYPES, format_type, type_by_oid, type_owner
+
+PG_CLASS: Final = 1259
+PG_ATTRDEF: Final = 2604
+PG_CONSTRAINT: Final = 2606
+BOUND_OF: Final = "bound of "
+"""With its id, a partition's `relpartbound`: pg_get_expr writes it out."""
+HEAP: Final = 2
+UTF8: Final = 6
+LOCALE: Final = "C.UTF-8"
+SCHEMA_OIDS: Final = {"pg_catalog": PG_CATALOG_OID, "information_schema": INFORMATION_SCHEMA_OID}
+
+_MADE_OIDS: Final = 1 << 31
+_DEFAULTS: Final = 3 << 30
+_CONSTANT: Final = re.compile(r"(?:'(?:[^']|'')*'|NULL|-[0-9.]+)\Z")
+ACTION_NAMES: Final = {
+    "a": "NO ACTION",
+    "r": "RESTRICT",
+    "c": "CASCADE",
+    "n": "SET NULL",
+    "d": "SET DEFAULT",
+}
+_DEFERRAL: Final = {"": "", "i": " DEFERRABLE", "d": " DEFERRABLE INITIALLY DEFERRED"}
+_EQUALITY: Final = {
+    16: 91,
+    17: 1955,
+    20: 410,
+    21: 94,
+    23: 96,
+    25: 98,
+    26: 607,
+    700: 620,
+    701: 670,
+    1042: 1054,
+    1043: 98,
+    1082: 1093,
+    1114: 2060,
+    1184: 1320,
+    1700: 1752,
+    2950: 2972,
+}
+"""Oids of `=` by type."""
+_CALL: Final = re.compile(r"[\w.]+\((?:[^()]|\([^()]*\))*\)\Z")
+_PLACES: Final = 2048
+_PLACE_MASK: Final = (1 << 30) - 1
+
+
+def check_oid(table: TableDesc | TypeDesc, place: int) -> int:
+    """The oid of a table's or a domain's CHECK constraint."""
+    return _MADE_OIDS | ((table.id * _PLACES + place) & _PLACE_MASK)
+
+
+def default_oid(table_id: int, position: int) -> int:
+    """The oid of a column's default."""
+    return _DEFAULTS | ((table_id * _PLACES + position) & _PLACE_MASK)
+
+
+def indexes_of(table: TableDesc) -> Iterator[tuple[IndexDesc, bool]]:
+    """The indexes a person made, and whether each is the primary key's."""
+    if table.has_primary_key:
+        yield table.primary, True
+    for index in table.indexes:
+        yield index, False
+
+
+# --- relations
+
+
+def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, Any]:
+    return {
+        "oid": oid,
+        "relname": name,
+        "relnamespace": schema_id,
+        "relowner": ROOT_ROLE_ID,
+        "relfilenode": 0 if kind in "pI" else oid,
+        "reltype": ROW_TYPES + 2 * oid if kind in "rpmvc" and oid >= FIRST_USER_ID else 0,
+        "reltuples": -1.0,
+        "relpersistence": "p",
+        "relkind": kind,
+        "relispopulated": True,
+        "relreplident": "n",
+    }
+
+
+def _owned(view: View, found: Relation) -> dict[str, Any]:
+    return {"relowner": found.owner_id, "relacl": acl_texts(view, found.acl)}
+
+
+def is_temporary(view: View, table: Relation) -> bool:
+    """Whether it is a session's."""
+    schema = view.catalog.by_id(table.schema_id)
+    return isinstance(schema, SchemaDesc) and schema.name.startswith("pg_temp_")
+
+
+def pg_class(view: View) -> Iterator[Row]:
+    """Tables, sequences, indexes, and the system relations themselves."""
+    for relation in view.relations:
+        yield {
+            **_stored_class(relation.oid, relation.name, SCHEMA_OIDS[relation.schema], relation.kind),
+            "relam": HEAP if relation.kind == "r" else 0,
+            "relnatts": len(relation.columns),
+            "relhasrules": relation.kind == "v",
+        }
+    for table in view.catalog.tables(view.info.database_id):
+        yield {
+            **_stored_class(
+                table.id, table.name, table.schema_id, "m" if table.query else "p" if table.strategy else "r"
+            ),
+            **_owned(view, table),
+            "relrowsecurity": table.row_security,
+            "relforcerowsecurity": table.forces_row_security,
+            "relhassubclass": bool(table.child_ids),
+            "relispartition": table.bound is not None,
+            "relpartbound": table.bound and f"{BOUND_OF}{table.id}",
+            "relpersistence": "t" if is_temporary(view, table) else "p",
+            "relam": 0 if table.strategy else HEAP,
+            "relnatts": _attribute_count(table),
+            "relhasindex": table.has_primary_key or bool(table.indexes),
+            "relhastriggers": bool(table.foreign_keys or table.referenced_by or table.triggers),
+            "relchecks": len(table.checks),
+            "relreplident": "d",
+            "relispopulated": table.populated,
+            "relhasrules": bool(table.query),
+        }
+        for index, _ in indexes_of(table):
+            yield {
+                **_stored_class(index.id, index.name, table.schema_id, "I" if table.strategy else "i"),
+                "relhassubclass": bool(table.strategy and table.child_ids),
+                "relispartition": bool(index.parent_id),
+                "relowner": table.owner_id,
+                "relam": INDEX_METHODS[index.method],
+                "relnatts": len(index.columns),
+            }
+    yield from _other_classes(view)
+
+
+def _other_classes(view: View) -> Iterator[Row]:
+    for sequence in view.catalog.sequences(view.info.database_id):
+        yield {
+            **_stored_class(sequence.id, sequence.name, sequence.schema_id, "S"),
+            **_owned(view, sequence),
+            "relnatts": 3,
+            "relpersistence": "t" if is_temporary(view, sequence) else "p",
+        }
+    for found in view.catalog.views(view.info.database_id):
+        yield {
+            **_stored_class(found.id, found.name, found.schema_id, "v"),
+            **_owned(view, found),
+            "relfilenode": 0,
+            "relpersistence": "t" if is_temporary(view, found) else "p",
+            "relnatts": len(found.columns),
+            "relhasrules": True,
+            "relhastriggers": bool(found.triggers),
+            "reloptions": [f"{name}={value}" for name, value in found.options] or None,
+        }
+    for type_ in view.catalog.types(view.info.database_id):
+        if type_.composite:
+            yield {
+                **_stored_class(type_.id, type_.name, type_.schema_id, "c"),
+                "relnatts": type_.next_position,
+                "relowner": type_.owner_id,
+            }
+
+
+def _attribute_count(table: TableDesc) -> int:
+    """The highest attnum so far; hidden columns at the end do not count."""
+    hidden = {column.position for column in table.columns if column.hidden}
+    return next((count for count in range(table.next_position, 0, -1) if count - 1 not in hidden), 0)
+
+
+def dropped_attributes(relid: int, columns: tuple[ColumnDesc, ...], count: int) -> Iterator[Row]:
+    """Those of the first `count` that are gone or hidden: pg_dump wants numbers without gaps."""
+    shown = {column.position + 1 for column in columns if not column.hidden}
+    for number in range(1, count + 1):
+        if number not in shown:
+            name = f"........pg.dropped.{number}........"
+            yield {**_attribute(read_types()[23], relid, name, number, 0, -1), "attisdropped": True}
+
+
+def _attribute(
+    facts: TypeFacts, relid: int, name: str, number: int, type_oid: int, typmod: int
+) -> dict[str, Any]:
+    return {
+        "attrelid": relid,
+        "attname": name,
+        "atttypid": type_oid,
+        "attlen": facts.length,
+        "attnum": number,
+        "attcacheoff": -1,
+        "atttypmod": typmod,
+        "attndims": 1 if facts.category == "A" else 0,
+        "attbyval": facts.by_value,
+        "attalign": facts.align,
+        "attstorage": facts.storage,
+        "attislocal": True,
+        "attcollation": facts.collation,
+        "attstattarget": -1,
+    }
+
+
+def _declared(view: View, column: ColumnDesc) -> tuple[int, int]:
+    """The type and modifier that a column was declared with: the domain, if it has one."""
+    return argument_oid(view.catalog, column), -1 if column.domain_id else column.typmod
+
+
+def pg_attribute(view: View) -> Iterator[Row]:
+    """Columns; those of system relations too. Hidden row ids are not shown."""
+    facts = read_types()
+    for relation in view.relations:
+        for number, found in enumerate(relation.columns, 1):
+            row = _attribute(facts[found.type_oid], relation.oid, found.name, number, found.type_oid, -1)
+            yield {**row, "attnotnull": found.not_null}
+    for table in view.catalog.tables(view.info.database_id):
+        for column in table.columns:
+            if not column.hidden:
+                row = _attribute(
+                    facts[column.type_oid],
+                    table.id,
+                    column.name,
+                    column.position + 1,
+                    *_declared(view, column),
+                )
+                has_default = default_text(view, column) is not None and not column.identity
+                yield {
+                    **row,
+                    "attnotnull": column.not_null,
+                    "atthasdef": has_default,
+                    "attislocal": column.local,
+                    "attacl": acl_texts(view, column.acl or None),
+                    "attinhcount": len(column_givers(view.catalog, table, column.name)),
+                    "attidentity": column.identity,
+                    "attgenerated": "" if column.generated is None else "s",
+                    "atthasmissing": column.missing is not None,
+                }
+        yield from dropped_attributes(table.id, table.columns, _attribute_count(table))
+        for index, _ in indexes_of(table):
+            for number, position in enumerate((*index.columns, *index.include), 1):
+                key = table.column_at(position)
+                yield _attribute(facts[key.type_oid], index.id, key.name, number, key.type_oid, key.typmod)
+    others: list[ViewDesc | TypeDesc] = [
+        *view.catalog.views(view.info.database_id),
+        *view.catalog.types(view.info.database_id),
+    ]
+    for shown in others:
+        for column in shown.columns:
+            row = _attribute(
+                facts[column.type_oid], shown.id, column.name, column.position + 1, *_declared(view, column)
+            )
+            yield {
+                **row,
+                "atthasdef": default_text(view, column) is not None,
+                "attacl": acl_texts(view, column.acl or None),
+            }
+    for sequence in view.catalog.sequences(view.info.database_id):
+        for number, (name, type_oid) in enumerate(
+            (("last_value", 20), ("log_cnt", 20), ("is_called", 16)), 1
+        ):
+            row = _attribute(facts[type_oid], sequence.id, name, number, type_oid, -1)
+            yield {**row, "attnotnull": True}
+
+
+def default_text(view: View, column: ColumnDesc) -> str | None:
+    """A column's default as PostgreSQL writes it back: a constant that is not a plain number names its type.
+
+    DEFAULT NULL is none, except where a length or precision applies.
+    """
+    if column.generated is not None:
+        return column.generated
+    text = column.default
+    if text == "NULL" and column.typmod < 0:
+        return None
+    if text is None:
+        return None
+    catalog, here = view.catalog, view.info.database_id
+    public = Namespace(catalog, here)
+    if not _CONSTANT.match(text):
+        own = catalog.by_id(column.sequence_id) if column.sequence_id else None
+        path = (schema_name(view, own.schema_id), "public") if isinstance(own, SequenceDesc) else ("public",)
+        return Namespace(catalog, here, path).expression_for(public, text, ("regclass",))
+    if text[0] == "-":  # of the number's own type, which may not be the column's
+        bits = 64 if "." in text else (~int(text)).bit_length()
+        return f"'{text}'::{'integer' if bits < 32 else 'bigint' if bits < 64 else 'numeric'}"
+    stored = catalog.by_id(type_owner(column.type_oid)) if column.type_oid >= USER_TYPES else None
+    if not isinstance(stored, TypeDesc | TableDesc):
+        return f"{text}::{format_type(column.type_oid, -1)}"
+    name = public.spell("type", schema_name(view, stored.schema_id), stored.name)
+    return f"{text}::{name}{'[]' * (column.type_oid % 2)}"
+
+
+def pg_attrdef(view: View) -> Iterator[Row]:
+    """Defaults: `adbin` is the expression's text, which pg_get_expr gives back."""
+    for table in view.catalog.relations(view.info.database_id):
+        for column in () if isinstance(table, SequenceDesc) else table.columns:
+            text = None if column.identity else default_text(view, column)
+            if text is not None and not column.hidden:
+                yield {
+                    "oid": default_oid(table.id, column.position),
+                    "adrelid": table.id,
+                    "adnum": column.position + 1,
+                    "adbin": text,
+                }
+
+
+def pg_index(view: View) -> Iterator[Row]:
+    """Indexes."""
+    facts = read_types()
+    for table in view.catalog.tables(view.info.database_id):
+        for index, primary in indexes_of(table):
+            types = [table.column_at(p).type_oid for p in index.columns]
+            yield {
+                "indexrelid": index.id,
+                "indrelid": table.id,
+                "indnatts": len(index.columns) + len(index.include),
+                "indnkeyatts": len(index.columns),
+                "indisunique": index.unique or bool(index.deferral and not index.operators),
+                "indisexclusion": bool(index.operators),
+                "indnullsnotdistinct": not index.nulls_distinct,
+                "indisprimary": primary,
+                "indimmediate": not index.deferral,
+                "indisvalid": index.valid,
+                "indisready": True,
+                "indislive": True,
+                "indkey": [
+                    0 if table.column_at(p).hidden else p + 1 for p in (*index.columns, *index.include)
+                ],
+                "indexprs": ", ".join(
+                    table.column_at(p).generated or "" for p in index.columns if table.column_at(p).hidden
+                )
+                or None,
+                "indpred": None if index.where < 0 else table.column_at(index.where).generated,
+                "indcollation": [facts[t].collation for t in types],
+                "indclass": [INVERTED_CLASSES[name][0] for name in index.classes]
+                or [OPERATOR_CLASS_BY_TYPE.get(t, 0) for t in types],
+                "indoption": [
+                    (3 if down else 0) ^ (2 if at in index.nulls_asked else 0)
+                    for at, down in enumerate(index.descending)
+                ],
+            }
+
+
+def index_definition(table: TableDesc, index: IndexDesc, schema: str, sees_public: bool = True) -> str:
+    """CREATE INDEX as pg_get_indexdef spells it."""
+    unique = "UNIQUE " if index.unique or (index.deferral and not index.operators) else ""
+    keys = ", ".join(
+        index_column(table, index, at)
+        + _class(index, at, sees_public)
+        + (" DESC" if down else "")
+        + _nulls(index, at)
+        for at, down in enumerate(index.descending)
+    )
+    distinct = "" if index.nulls_distinct else " NULLS NOT DISTINCT"
+    if index.include:
+        names = ", ".join(quote_identifier(table.column_at(p).name) for p in index.include)
+        distinct = f" INCLUDE ({names}){distinct}"
+    if index.where >= 0:
+        where = table.column_at(index.where).generated or ""
+        distinct += f" WHERE {where if where.isidentifier() else parenthesised(where)}"
+    prefix = f"{quote_identifier(schema)}." if schema else ""
+    on = "ONLY " * bool(table.strategy) + prefix + quote_identifier(table.name)
+    return (
+        f"CREATE {unique}INDEX {quote_identifier(index.name)} ON {on} USING {index.method} ({keys}){distinct}"
+    )
+
+
+def _class(index: IndexDesc, at: int, sees_public: bool) -> str:
+    """A column's operator class, if it is not its type's default; that of an extension is in public."""
+    if not index.classes or INVERTED_CLASSES[index.classes[at]][2]:
+        return ""
+    return (" public." if index.classes[at] == "gin_trgm_ops" and not sees_public else " ") + index.classes[
+        at
+    ]
+
+
+def _nulls(index: IndexDesc, at: int) -> str:
+    """Where a definition puts NULLs, if not at their usual end."""
+    if at not in index.nulls_asked:
+        return ""
+    return " NULLS LAST" if index.descending[at] else " NULLS FIRST"
+
+
+def index_column(table: TableDesc, index: IndexDesc, at: int) -> str:
+    """The quoted name of an index's column, or its expression."""
+    column = table.column_at((*index.columns, *index.include)[at])
+    if column.generated is None or not column.hidden:
+        return quote_identifier(column.name)
+    return as_element(column.generated)
+
+
+def as_element(expression: str) -> str:
+    """An expression as a part of an index or of a partition key."""
+    return expression if _CALL.match(expression) else f"({expression})"
+
+
+def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Any]:
+    """For a key of either kind."""
+    return {
+        "conparentid": parent_id,
+        "conislocal": not parent_id,
+        "coninhcount": int(bool(parent_id)),
+        "connoinherit": not (parent_id or table.strategy),
+    }
+
+
+def pg_constraint(view: View) -> Iterator[Row]:
+    """All constraints but NOT NULL. One that an index implements has the index's oid."""
+    for table in view.catalog.tables(view.info.database_id):
+        shared = {
+            "connamespace": table.schema_id,
+            "convalidated": True,
+            "conrelid": table.id,
+            "conislocal": True,
+            "confupdtype": " ",
+            "confdeltype": " ",
+            "confmatchtype": " ",
+        }
+        for index, primary in indexes_of(table):
+            if primary or index.constraint:
+                above = index_above(view.catalog, table, index)
+                yield {
+                    **shared,
+                    "oid": index.id,
+                    "conname": index.name,
+                    "contype": "p" if primary else "x" if index.operators else "u",
+                    "conindid": index.id,
+                    **_copy_of(above.id if above and above.constraint else 0, table),
+                    "condeferrable": bool(index.deferral),
+                    "condeferred": index.deferral == "d",
+                    "conkey": [0 if table.column_at(p).hidden else p + 1 for p in index.columns],
+                }
+        for place, check in enumerate(table.checks):
+            yield {
+                **shared,
+                "oid": check_oid(table, place),
+                "conname": check.name,
+                "contype": "c",
+                "convalidated": check.valid,
+                "conkey": check_columns(table, check.expression),
+                "conislocal": check.local,
+                "connoinherit": check.no_inherit,
+                "coninhcount": len(check_givers(view.catalog, table, check.name)),
+                "conbin": check.expression,
+            }
+        for key in table.foreign_keys:
+            yield {**shared, **_foreign_key(view, key), **_copy_of(key.parent_id, table)}
+
+
+def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Any]:
+    parent = view.catalog.by_id(key.table_id)
+    index = parent.referenced_index(key.referenced) if isinstance(parent, TableDesc) else None
+    return {
+        "oid": key.id,
+        "conname": key.name,
+        "contype": "f",
+        "condeferrable": bool(key.deferral),
+        "condeferred": key.deferral == "d",
+        "convalidated": key.valid,
+        "conindid": index.id if index is not None else 0,
+        "confrelid": key.table_id,
+        "confupdtype": key.on_update,
+        "confdeltype": key.on_delete,
+        "confmatchtype": key.match,
+        "conkey": [p + 1 for p in key.columns],
+        "confkey": [p + 1 for p in key.referenced],
+        "conpfeqop": [_equality(parent, p) for p in key.referenced],
+        "conppeqop": [_equality(parent, p) for p in key.referenced],
+        "conffeqop": [_equality(parent, p) for p in key.referenced],
+        "confdelsetcols": [p + 1 for p in key.delete_columns] or None,
+    }
+
+
+def _equality(table: object, position: int) -> int:
+    """The oid of the operator that compares a column's values."""
+    assert isinstance(table, TableDesc)
+    return _EQUALITY.get(table.column_at(position).type_oid, 0)
+
+
+def key_definition(key: ForeignKeyDesc, table: TableDesc, parent: TableDesc, schema: str = "") -> str:
+    """A foreign key as pg_get_constraintdef spells it; `schema` is the other table's where that has to be said."""
+    columns = ", ".join(quote_identifier(table.column_at(p).name) for p in key.columns)
+    referenced = ", ".join(quote_identifier(parent.column_at(p).name) for p in key.referenced)
+    prefix = f"{quote_identifier(schema)}." if schema else ""
+    text = f"FOREIGN KEY ({columns}) REFERENCES {prefix}{quote_identifier(parent.name)}({referenced})"
+    text += " MATCH FULL" if key.match == "f" else ""
+    text += f" ON UPDATE {ACTION_NAMES[key.on_update]}" if key.on_update != "a" else ""
+    text += f" ON DELETE {ACTION_NAMES[key.on_delete]}" if key.on_delete != "a" else ""
+    if key.delete_columns:
+        text += f" ({', '.join(quote_identifier(table.column_at(p).name) for p in key.delete_columns)})"
+    return text + _DEFERRAL[key.deferral] + ("" if key.valid else " NOT VALID")
+
+
+def check_columns(table: TableDesc, expression: str) -> list[int]:
+    """The attnums of the columns a CHECK names."""
+    names = {token.value for token in tokenize(expression)}
+    return [c.position + 1 for c in table.columns if c.name in names]
+
+
+def constraint_definition(
+    table: TableDesc, oid: int, find: Callable[[int], tuple[TableDesc, str]], *, pretty: bool = False
+) -> str | None:
+    """A constraint of the table as pg_get_constraintdef spells it; `pretty` spares parentheses. `find` finds another
+    table by id, with the schema to name it by."""
+    for key in table.foreign_keys:
+        if key.id == oid:
+            return key_definition(key, table, *find(key.table_id))
+    for index, primary in indexes_of(table):
+        if index.id == oid and index.operators:
+            return _exclusion_definition(table, index)
+        if index.id == oid and (primary or index.constraint):
+            keys = ", ".join(index_column(table, index, at) for at in range(len(index.columns)))
+            kind = (
+                "PRIMARY KEY"
+                if primary
+                else "UNIQUE"
+                if index.nulls_distinct
+                else "UNIQUE NULLS NOT DISTINCT"
+            )
+            return f"{kind} ({keys}){_DEFERRAL[index.deferral]}"
+    for place, check in enumerate(table.checks):
+        if check_oid(table, place) == oid:
+            return check_definition(
+                check.expression, valid=check.valid, pretty=pretty, alone=check.no_inherit
+            )
+    return None
+
+
+def _exclusion_definition(table: TableDesc, index: IndexDesc) -> str:
+    keys = ", ".join(f"{index_column(table, index, at)} WITH {one}" for at, one in enumerate(index.operators))
+    text = f"EXCLUDE USING {index.method} ({keys})"
+    if index.include:
+        text += f" INCLUDE ({', '.join(quote_identifier(table.column_at(p).name) for p in index.include)})"
+    if index.where >= 0:
+        text += f" WHERE ({table.column_at(index.where).generated})"
+    return text + _DEFERRAL[index.deferral]
+
+
+def check_definition(expression: str, *, valid: bool, pretty: bool, alone: bool = False) -> str:
+    """A CHECK as pg_get_constraintdef spells it."""
+    expression = parenthesised(expression)
+    return (
+        (f"CHECK {expression}" if pretty else f"CHECK ({expression})")
+        + " NO INHERIT" * alone
+        + " NOT VALID" * (not valid)
+    )
+
+
+def parenthesised(expression: str) -> str:
+    """The expression within one pair of parentheses."""
+    return f"({without_parentheses(expression)})"
+
+
+def without_parentheses(expression: str) -> str:
+    """The expression without parentheses or comments around all of it."""
+    tokens = tokenize(expression)[:-1]
+    while len(tokens) > 2 and all(accumulate((t.kind == "LPAR") - (t.kind == "RPAR") for t in tokens[:-1])):
+        tokens = tokens[1:-1]
+    return expression[tokens[0].start : tokens[-1].end] if tokens else expression
+
+
+def parts_of_tables(view: View) -> Iterator[Row]:
+    """Rows of pg_depend: a SERIAL column owns its sequence; indexes and constraints depend on their columns."""
+    for sequence in view.catalog.sequences(view.info.database_id):
+        if sequence.owner_table_id:
+            owner, position = sequence.owner_table_id, sequence.owner_position
+            table = view.catalog.by_id(owner)
+            columns = table.columns if isinstance(table, TableDesc) else ()
+            identity = any(column.identity for column in columns if column.sequence_id == sequence.id)
+            yield depends((PG_CLASS, sequence.id), (PG_CLASS, owner, position + 1), "i" if identity else "a")
+    for table in view.catalog.tables(view.info.database_id):
+        for index, primary in indexes_of(table):
+            constraint = primary or index.constraint
+            if constraint:
+                yield depends((PG_CLASS, index.id), (PG_CONSTRAINT, index.id, 0), "i")
+            depending = (PG_CONSTRAINT if constraint else PG_CLASS, index.id)
+            for position in index.columns:
+                yield depends(depending, (PG_CLASS, table.id, position + 1), "a")
+        for place, check in enumerate(table.checks):
+            for number in check_columns(table, check.expression):
+                yield depends((PG_CONSTRAINT, check_oid(table, place)), (PG_CLASS, table.id, number), "a")
+        for parent_id in table.parent_ids:
+            yield depends((PG_CLASS, table.id), (PG_CLASS, parent_id, 0), "a" if table.bound else "n")
+        for reference in table.foreign_keys:
+            for position in reference.columns:
+                yield depends((PG_CONSTRAINT, reference.id), (PG_CLASS, table.id, position + 1), "a")
+            for position in reference.referenced:
+                on = (PG_CLASS, reference.table_id, position + 1)
+                yield depends((PG_CONSTRAINT, reference.id), on, "n")
+            parent = view.catalog.by_id(reference.table_id)
+            needed = parent.referenced_index(reference.referenced) if isinstance(parent, TableDesc) else None
+            if needed is not None:
+                yield depends((PG_CONSTRAINT, reference.id), (PG_CLASS, needed.id, 0), "n")
+
+
+def depends(depending: tuple[int, int], on: tuple[int, int, int], kind: str) -> Row:
+    """A row of pg_depend."""
+    return {
+        "classid": depending[0],
+        "objid": depending[1],
+        "refclassid": on[0],
+        "refobjid": on[1],
+        "refobjsubid": on[2],
+        "deptype": kind,
+    }
+
+
+def pg_sequence(view: View) -> Iterator[Row]:
+    """Sequences' parameters."""
+    for sequence in view.catalog.sequences(view.info.database_id):
+        yield {
+            "seqrelid": sequence.id,
+            "seqtypid": sequence.type_oid,
+            "seqstart": sequence.start,
+            "seqincrement": sequence.increment,
+            "seqmax": sequence.max_value,
+            "seqmin": sequence.lowest,
+            "seqcache": sequence.cache,
+            "seqcycle": sequence.cycle,
+        }
+
+
+# --- schemas, databases, roles
+
+
+def schemas(view: View) -> list[tuple[int, str, int]]:
+    """(oid, name, owner) of all schemas."""
+    found = [(oid, name, ROOT_ROLE_ID) for name, oid in SCHEMA_OIDS.items()]
+    return found + [(s.id, s.name, s.owner_id) for s in _stored_schemas(view)]
+
+
+def _stored_schemas(view: View) -> list[SchemaDesc]:
+    here = view.info.database_id
+    return [as_in(view.catalog, here, schema) for schema in view.catalog.schemas(here)]
+
+
+def schema_name(view: View, oid: int) -> str:
+    """A schema's name."""
+    stored = view.catalog.by_id(oid)
+    if isinstance(stored, SchemaDesc):
+        return stored.name
+    return next((name for name, at in SCHEMA_OIDS.items() if at == oid), "")
+
+
+def pg_namespace(view: View) -> Iterator[Row]:
+    """Schemas."""
+    lists = {s.id: acl_of(s) if s.id == PUBLIC_SCHEMA_ID else s.acl for s in _stored_schemas(view)}
+    for oid, name, owner in schemas(view):
+        yield {"oid": oid, "nspname": name, "nspowner": owner, "nspacl": acl_texts(view, lists.get(oid))}
+
+
+def pg_database(view: View) -> Iterator[Row]:
+    """Databases."""
+    for database in view.catalog.databases():
+        yield {
+            "oid": database.id,
+            "datname": database.name,
+            "datdba": database.owner_id,
+            "datacl": acl_texts(view, database.acl),
+            "encoding": UTF8,
+            "datlocprovider": "c",
+            "datallowconn": True,
+            "datconnlimit": -1,
+            "dattablespace": 1663,
+            "datcollate": "C",
+            "datctype": LOCALE,
+        }
+
+
+def sequence_type(sequence: SequenceDesc) -> str:
+    """A sequence's type, spelled."""
+    return str(type_by_oid(sequence.type_oid))
+
+
+def pg_db_role_setting(view: View) -> Iterator[Row]:
+    """What ALTER DATABASE and ALTER ROLE have set."""
+    found = [((d.id, one.role_id), one) for d in view.catalog.databases() for one in d.settings]
+    found += [((0, role.id), one) for role in view.catalog.roles() for one in role.settings]
+    for owner in dict(found):
+        said = [f"{one.name}={one.value}" for other, one in found if other == owner]
+        yield {"setdatabase": owner[0], "setrole": owner[1], "setconfig": said}

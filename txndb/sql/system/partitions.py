@@ -1,0 +1,183 @@
+"""pg_inherits, pg_partitioned_table, and the functions that describe partitions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc
+from txndb.sql.catalog.inheritance import ancestors_of, children_of, index_above, parents_of, shown_columns
+from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.partition_bounds import datum_value, division_of, key_types
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn
+from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, read_types
+from txndb.sql.system.objects import as_element
+from txndb.sql.system.relations import Row, View
+from txndb.sql.types import format_text
+from txndb.sql.types.core import SqlType
+from txndb.sql.types.text.strings import quote_literal
+
+_BOOL, _INT4, _TEXT, _OID, _REGCLASS, _RECORD = 16, 23, 25, 26, 2205, 2249
+
+
+def _links(catalog: Catalog, database_id: int) -> Iterator[tuple[TableDesc, int, list[int]]]:
+    """Each table and index by id, after the table, and with its parents."""
+    for table in catalog.tables(database_id):
+        yield table, table.id, list(table.parent_ids)
+        for index in table.named_indexes:
+            above = index_above(catalog, table, index)
+            yield table, index.id, [above.id] if above else []
+
+
+def pg_inherits(view: View) -> Iterator[Row]:
+    """Of tables and indexes."""
+    for _, child, parents in _links(view.catalog, view.info.database_id):
+        for number, parent in enumerate(parents, 1):
+            yield {"inhrelid": child, "inhparent": parent, "inhseqno": number}
+
+
+def pg_partitioned_table(view: View) -> Iterator[Row]:
+    """Partition keys."""
+    for table in view.catalog.tables(view.info.database_id):
+        if key := table.partition_key:
+            yield {
+                "partrelid": table.id,
+                "partstrat": table.strategy[0],
+                "partnatts": len(key),
+                "partdefid": division_of(view.catalog, table).default,
+                "partattrs": [
+                    shown_columns(table)[part.column].position + 1 if part.column else 0 for part in key
+                ],
+                "partclass": [OPERATOR_CLASS_BY_TYPE.get(part.type_oid, 0) for part in key],
+                "partcollation": [read_types()[part.type_oid].collation for part in key],
+                "partexprs": ", ".join(part.expression for part in key if not part.column) or None,
+            }
+
+
+def _key_texts(context: CatalogContext, table: TableDesc) -> list[str]:
+    catalog, info = context.catalog, context.info
+    public, own = Namespace(catalog, info.database_id), Namespace(catalog, info.database_id, info.search_path)
+    return [
+        part.expression if part.column else as_element(public.expression_for(own, part.expression))
+        for part in table.partition_key
+    ]
+
+
+def _key_definition(context: CatalogContext, oid: int) -> str | None:
+    table = by_oid(context, oid)
+    if not isinstance(table, TableDesc) or not table.strategy:
+        return None
+    return f"{table.strategy.upper()} ({', '.join(_key_texts(context, table))})"
+
+
+def _literals(env: Any, parent: TableDesc, datums: Sequence[Datum]) -> list[str]:
+    types = key_types(parent)
+    return [datum.word or _literal(env, types[at % len(types)], datum) for at, datum in enumerate(datums)]
+
+
+def _literal(env: Any, type_: SqlType, datum: Datum) -> str:
+    value = datum_value(type_, datum)
+    if type_.oid == _BOOL:
+        return "true" if value else "false"
+    text = format_text(type_, value, env)
+    bare = text[:1].isdigit() and (type_.oid == _INT4 or (type_.name == "numeric" and "." in text))
+    return text if bare else quote_literal(text)
+
+
+def bound_definition(env: Any, oid: int) -> str | None:
+    """A partition's FOR VALUES, in the session's time zone."""
+    table = by_oid(env.session, oid)
+    if not isinstance(table, TableDesc) or table.bound is None:
+        return None
+    bound, (parent,) = table.bound, parents_of(env.session.catalog, table)
+    values, upper = (", ".join(_literals(env, parent, some)) for some in (bound.values, bound.upper))
+    if bound.modulus:
+        return f"FOR VALUES WITH (modulus {bound.modulus}, remainder {bound.remainder})"
+    return (
+        f"FOR VALUES FROM ({values}) TO ({upper})"
+        if upper
+        else f"FOR VALUES IN ({values})"
+        if values
+        else "DEFAULT"
+    )
+
+
+def _constraint_definition(env: Any, oid: int) -> str | None:
+    """The bounds of all levels as a condition."""
+    table, found = by_oid(env.session, oid), list[str]()
+    if not isinstance(table, TableDesc) or table.bound is None:
+        return None
+    for parent in ancestors_of(env.session.catalog, table):
+        assert table.bound is not None  # only partitioned tables are above a partition
+        found, table = _conditions(env, parent, table.bound) + found, parent
+    return _joined("AND", found) if found else None
+
+
+def _joined(word: str, parts: Sequence[str]) -> str:
+    return parts[0] if len(parts) == 1 else "(" + f" {word} ".join(parts) + ")"
+
+
+def _conditions(env: Any, parent: TableDesc, bound: PartitionBound) -> list[str]:
+    key = _key_texts(env.session, parent)
+    if bound.is_default:
+        others = [
+            one.bound for one in children_of(env.session.catalog, parent) if one.bound and one.bound != bound
+        ]
+        taken = [_joined("AND", _conditions(env, parent, other)) for other in others]
+        return [f"(NOT {_joined('OR', taken)})"] if taken else []
+    if bound.modulus:
+        return [
+            f"satisfies_hash_partition('{parent.id}'::oid, {bound.modulus}, {bound.remainder}, {', '.join(key)})"
+        ]
+    found = [f"({part} IS NOT NULL)" for part in key]
+    if not bound.upper:
+        values = _literals(env, parent, bound.values)
+        among = _joined("OR", [f"({key[0]} {'IS' if value == 'NULL' else '='} {value})" for value in values])
+        return [among] if "NULL" in values else [*found, among]
+    for end, usual, beyond in ((bound.values, ">=", ">"), (bound.upper, "<", "<=")):
+        if values := _literals(env, parent, [datum for datum in end if not datum.word]):
+            operator = beyond if end[-1].word == "MAXVALUE" else usual
+            found.append(f"({_joined(',', key[: len(values)])} {operator} {_joined(',', values)})")
+    return found
+
+
+def _tree_nodes(context: CatalogContext) -> dict[int, tuple[int | None, bool]]:
+    """What is partitioned or a partition: its parent, and whether it is a leaf."""
+    return {
+        oid: (parents[0] if parents else None, not table.strategy)
+        for table, oid, parents in _links(context.catalog, context.info.database_id)
+        if table.strategy or (parents and table.bound)
+    }
+
+
+def _ancestors(context: CatalogContext, oid: int | None) -> list[tuple[int]]:
+    nodes, found = _tree_nodes(context), []
+    while oid in nodes:
+        found.append((oid,))
+        oid = nodes[oid][0]
+    return found
+
+
+def _root(context: CatalogContext, oid: int) -> int | None:
+    return next((one for (one,) in reversed(_ancestors(context, oid))), None)
+
+
+def _tree(context: CatalogContext, oid: int) -> list[tuple[int, int | None, bool, int]]:
+    nodes = dict(sorted(_tree_nodes(context).items()))
+    found = [(oid, *nodes[oid], 0)] if oid in nodes else []
+    for above, _, leaf, level in found:
+        if not leaf:
+            found += [(one, *node, level + 1) for one, node in nodes.items() if node[0] == above]
+    return found
+
+
+def family_functions() -> Iterator[CatalogFunction]:
+    f, c = CatalogFunction, VirtualColumn
+    tree = (c("relid", _REGCLASS), c("parentrelid", _REGCLASS), c("isleaf", _BOOL), c("level", _INT4))
+    yield f("pg_get_partkeydef", (_OID,), _TEXT, _key_definition)
+    yield f("pg_get_partition_constraintdef", (_OID,), _TEXT, _constraint_definition, with_env=True)
+    yield f("pg_partition_root", (_REGCLASS,), _REGCLASS, _root)
+    yield f("pg_partition_ancestors", (_REGCLASS,), _RECORD, _ancestors, columns=tree[:1])
+    yield f("pg_partition_tree", (_REGCLASS,), _RECORD, _tree, columns=tree)

@@ -1,0 +1,168 @@
+"""has_table_privilege() and its like, and the functions over lists of rights.
+
+An object that is asked for by a name that does not exist is an error; by such an oid, NULL.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from txndb.errors import sql_error
+from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.catalog.acl.lists import (
+    ALL,
+    EXECUTE,
+    LETTERS,
+    SELECT,
+    USAGE,
+    WORDS,
+    Owned,
+    kind_of,
+)
+from txndb.sql.catalog.descriptors import PUBLIC, AclItem, RoleDesc, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.names import CatalogNames, quote_identifier
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn
+
+_TEXT, _ANY, _BOOL, _OID = 25, 2276, 16, 26
+_ASKED: Final = (
+    ALL
+    | {"any_column": ALL["column"], "tablespace": "C"}
+    | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
+)
+"""What may be asked for of each kind."""
+_NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
+_ITEM: Final = re.compile(rf"{_NAME}=((?:[{''.join(WORDS)}]\*?)*)/{_NAME}")
+
+
+def _role_id(context: CatalogContext, role: Any) -> int:
+    if isinstance(role, int):
+        return role
+    found = context.catalog.role(role)
+    if found is None and role != "public":
+        raise sql_error("42704", f'role "{role}" does not exist')
+    return PUBLIC if found is None else found.id
+
+
+def _authority(context: CatalogContext, args: tuple[Any, ...], count: int) -> Authority:
+    """Of the role before the `count` last arguments, if there is one."""
+    if not all(isinstance(arg, int | str) for arg in args):
+        raise sql_error("42883", "roles and objects are given by name or by oid")
+    may = context.info.authority(context.catalog)
+    return may.of(_role_id(context, args[0])) if len(args) > count else may
+
+
+def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
+    """Each word, and whether its option is meant."""
+    found = []
+    for given in map(str.strip, text.split(",")):
+        word = re.sub(" WITH (GRANT|ADMIN) OPTION$", "", given.upper())
+        if not known(word):
+            raise sql_error("22023", f'unrecognized privilege type: "{given}"')
+        found.append((word, word != given.upper()))
+    return found
+
+
+def _find(context: CatalogContext, kind: str, given: Any) -> Owned | str | None:
+    """A stored object; of one of the system's, the rights that everybody has."""
+    names, catalog = CatalogNames(context), context.catalog
+    if kind not in ALL:
+        return USAGE * (kind == "language")
+    oid = given
+    if isinstance(given, str) and kind == "database":
+        if (database := catalog.database(given)) is None:
+            raise sql_error("3D000", f'database "{given}" does not exist')
+        return database
+    of_names = {"schema": "regnamespace", "function": "regprocedure", "type": "regtype"}.get(kind, "regclass")
+    if isinstance(given, str):
+        oid = names.oid_of(of_names, quote_identifier(given) if kind == "schema" else given)
+    found = catalog.type_by_oid(oid) if kind == "type" else catalog.by_id(oid)
+    if (
+        found is not None
+        and not isinstance(found, RoleDesc)
+        and (kind_of(found) == kind or {kind_of(found), kind} == {"table", "sequence"})
+    ):
+        return found
+    if kind == "database" or names.name_of(of_names, oid) is None:
+        return None
+    if of_names == "regclass":
+        return SELECT * any(table.oid == oid and table.is_public for table in context.virtual.tables())
+    return EXECUTE if kind == "function" else USAGE
+
+
+def _column_lists(found: Owned | str, column: Any) -> list[AclItem] | None:
+    """Those of one column, or with None of all."""
+    if not isinstance(found, TableDesc | ViewDesc):
+        return []
+    chosen = [one for one in found.columns if not one.hidden and column in (None, one.name, one.position + 1)]
+    if not chosen and isinstance(column, str):
+        raise sql_error("42703", f'column "{column}" of relation "{found.name}" does not exist')
+    return [item for one in chosen for item in one.acl] if chosen or column is None else None
+
+
+def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | None:
+    count, of_columns = 2 + (kind == "column"), kind.endswith("column")
+    may = _authority(context, args, count)
+    found = _find(context, "table" if of_columns else kind, args[-count])
+    asked = _asked(
+        args[-1], lambda word: LETTERS.get(word, "-") in _ASKED[kind] or (kind, word) == ("table", "RULE")
+    )
+    if found is None:
+        return None
+    if kind == "sequence" and not isinstance(found, SequenceDesc):
+        raise sql_error("42809", f'"{getattr(found, "name", args[-2])}" is not a sequence')
+    items = _column_lists(found, args[-2] if kind == "column" else None) if of_columns else []
+    if items is None:
+        return None
+
+    def held(options: bool) -> str:
+        if may.superuser or isinstance(found, str):
+            return _ASKED[kind] if may.superuser else "" if options else str(found)
+        return may.rights(found, options=options) + may.given(tuple(items), options=options)
+
+    return any(LETTERS.get(word, "-") in held(option) for word, option in asked)
+
+
+def _has_role(context: CatalogContext, *args: Any) -> bool:
+    may, role_id = _authority(context, args, 2), _role_id(context, args[-2])
+    tests = {"MEMBER": may.is_member, "SET": may.is_member, "USAGE": may.acts_for}
+    return any(
+        (may.administers if option else tests[word])(role_id)
+        for word, option in _asked(args[-1], tests.__contains__)
+    )
+
+
+def _row_security_active(context: CatalogContext, table: Any) -> bool:
+    may = _authority(context, (table,), 1)
+    found = _find(context, "table", table)
+    return isinstance(found, TableDesc) and may.is_under_policies(found)
+
+
+def _exploded(context: CatalogContext, items: list[Any]) -> list[tuple[int, int, str, bool]]:
+    rows = []
+    for text in items:
+        found = _ITEM.fullmatch(str(text))
+        if found is None:
+            raise sql_error("22P02", f'invalid input syntax for type aclitem: "{text}"')
+        grantor, grantee = (
+            _role_id(context, name[1:-1].replace('""', '"') if name[:1] == '"' else name or PUBLIC)
+            for name in found.group(3, 1)
+        )
+        rows += [(grantor, grantee, WORDS[one[0]], len(one) > 1) for one in re.findall(r"\w\*?", found[2])]
+    return rows
+
+
+def privilege_functions() -> Iterator[CatalogFunction]:
+    """Each question with a role before the object, and without one."""
+    for count in (1, 2):
+        yield CatalogFunction("pg_has_role", (*(_ANY,) * count, _TEXT), _BOOL, _has_role)
+        for kind in _ASKED:
+            args = (*(_ANY,) * (count + (kind == "column")), _TEXT)
+            yield CatalogFunction(f"has_{kind}_privilege", args, _BOOL, partial(_has_privilege, kind))
+    yield CatalogFunction("row_security_active", (_ANY,), _BOOL, _row_security_active)
+    columns = {"grantor": _OID, "grantee": _OID, "privilege_type": _TEXT, "is_grantable": _BOOL}
+    yield CatalogFunction(
+        "aclexplode", (1034,), 2249, _exploded, columns=tuple(VirtualColumn(*one) for one in columns.items())
+    )

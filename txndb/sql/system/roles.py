@@ -1,0 +1,157 @@
+"""The system's relations about roles, default privileges and policies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from txndb.sql.catalog.acl.checker import role_name
+from txndb.sql.catalog.acl.lists import LETTERS, item_text
+from txndb.sql.catalog.descriptors import (
+    BUILT_IN_ROLES,
+    PUBLIC,
+    Acl,
+    DatabaseDesc,
+    RoleDesc,
+)
+from txndb.sql.system.relations import Maker, Row, View
+
+PG_POLICY: Final = 3256
+_HIDDEN: Final = "********"
+_KINDS: Final = {"table": "r", "sequence": "S", "function": "f", "type": "T", "schema": "n"}
+
+
+def acl_texts(view: View, acl: Acl | None) -> list[str] | None:
+    return None if acl is None else [item_text(item, partial(role_name, view.catalog)) for item in acl]
+
+
+def all_roles(view: View) -> list[RoleDesc]:
+    return [*BUILT_IN_ROLES.values(), *view.catalog.roles()]
+
+
+def _settings(role: RoleDesc) -> list[str] | None:
+    return [f"{one.name}={one.value}" for one in role.settings] or None
+
+
+def pg_authid(view: View) -> Iterator[Row]:
+    for role in all_roles(view):
+        yield {
+            "oid": role.id,
+            "rolname": role.name,
+            "rolsuper": role.superuser,
+            "rolinherit": role.inherit,
+            "rolcreaterole": role.createrole,
+            "rolcreatedb": role.createdb,
+            "rolcanlogin": role.login,
+            "rolreplication": role.replication,
+            "rolconnlimit": role.connection_limit,
+            "rolbypassrls": role.bypassrls,
+            "rolpassword": role.verifier or None,
+            "rolvaliduntil": role.valid_until,
+        }
+
+
+def pg_roles(view: View) -> Iterator[Row]:
+    for role, row in zip(all_roles(view), pg_authid(view), strict=True):
+        yield {**row, "rolpassword": _HIDDEN, "rolconfig": _settings(role)}
+
+
+def pg_shadow(view: View) -> Iterator[Row]:
+    for role in view.catalog.roles():
+        if role.login:
+            yield {
+                "usename": role.name,
+                "usesysid": role.id,
+                "usecreatedb": role.createdb,
+                "usesuper": role.superuser,
+                "userepl": role.replication,
+                "usebypassrls": role.bypassrls,
+                "passwd": role.verifier or None,
+                "valuntil": role.valid_until,
+                "useconfig": _settings(role),
+            }
+
+
+def pg_user(view: View) -> Iterator[Row]:
+    return ({**row, "passwd": _HIDDEN} for row in pg_shadow(view))
+
+
+def pg_auth_members(view: View) -> Iterator[Row]:
+    for role in all_roles(view):
+        for one in role.memberships:
+            yield {
+                "roleid": one.role_id,
+                "member": role.id,
+                "grantor": one.grantor_id,
+                "admin_option": one.admin,
+            }
+
+
+def pg_group(view: View) -> Iterator[Row]:
+    members: dict[int, list[int]] = {}
+    for row in pg_auth_members(view):
+        members.setdefault(row["roleid"], []).append(row["member"])
+    for role in all_roles(view):
+        if not role.login:
+            yield {"groname": role.name, "grosysid": role.id, "grolist": members.get(role.id, [])}
+
+
+def pg_default_acl(view: View) -> Iterator[Row]:
+    database = view.catalog.by_id(view.info.database_id)
+    for one in database.default_acls if isinstance(database, DatabaseDesc) else ():
+        yield {
+            "oid": one.id,
+            "defaclrole": one.role_id,
+            "defaclnamespace": one.schema_id,
+            "defaclobjtype": _KINDS[one.kind],
+            "defaclacl": acl_texts(view, one.acl),
+        }
+
+
+def pg_policy(view: View) -> Iterator[Row]:
+    for table in view.catalog.tables(view.info.database_id):
+        for policy in table.policies:
+            yield {
+                "oid": policy.id,
+                "polname": policy.name,
+                "polrelid": table.id,
+                "polcmd": LETTERS.get(policy.command, "*"),
+                "polpermissive": policy.permissive,
+                "polroles": list(policy.role_ids),
+                "polqual": policy.using,
+                "polwithcheck": policy.check,
+            }
+
+
+def pg_policies(view: View) -> Iterator[Row]:
+    for table in view.catalog.tables(view.info.database_id):
+        for policy in table.policies:
+            yield {
+                "schemaname": getattr(view.catalog.by_id(table.schema_id), "name", None),
+                "tablename": table.name,
+                "policyname": policy.name,
+                "permissive": "PERMISSIVE" if policy.permissive else "RESTRICTIVE",
+                "roles": sorted(
+                    {"public" if i == PUBLIC else role_name(view.catalog, i) for i in policy.role_ids}
+                ),
+                "cmd": policy.command,
+                "qual": policy.using,
+                "with_check": policy.check,
+            }
+
+
+MAKERS: Final[dict[str, Maker]] = {
+    make.__name__: make
+    for make in (
+        pg_authid,
+        pg_roles,
+        pg_shadow,
+        pg_user,
+        pg_auth_members,
+        pg_group,
+        pg_default_acl,
+        pg_policy,
+        pg_policies,
+    )
+}

@@ -1,0 +1,259 @@
+"""Users' functions and procedures in the system catalogue: pg_proc, the information schema, their definitions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from txndb.sql.catalog.descriptors import ArgumentDesc, Callee, FunctionDesc
+from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.catalog.names import by_oid
+from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
+from txndb.sql.parse import parse
+from txndb.sql.system.builtin import LANGUAGES, Builtins
+from txndb.sql.system.objects import schema_name
+from txndb.sql.system.relations import Row, View
+from txndb.sql.system.roles import acl_texts
+from txndb.sql.types.core import USER_TYPES, format_type, type_by_oid, type_owner
+from txndb.sql.types.text.strings import quote_ident, quote_literal
+
+_MODES: Final = {"i": "IN", "o": "OUT", "b": "INOUT", "v": "VARIADIC", "t": "OUT"}
+_VOLATILITIES: Final = {"i": "IMMUTABLE", "s": "STABLE", "v": ""}
+
+
+def stored_procs(view: View) -> Iterator[Row]:
+    """Rows of pg_proc."""
+    oid = partial(argument_oid, view.catalog)
+    for f in view.catalog.functions(view.info.database_id):
+        has_modes = any(a.mode != "i" for a in f.arguments)
+        defaults = [a.default for a in f.arguments if a.default is not None]
+        yield {
+            "oid": f.id,
+            "proname": f.name,
+            "pronamespace": f.schema_id,
+            "proowner": f.owner_id,
+            "proacl": acl_texts(view, f.acl),
+            "prolang": LANGUAGES[f.language],
+            "procost": f.cost,
+            "prorows": f.rows * f.returns_set,
+            "provariadic": sum(type_by_oid(a.type_oid).element for a in f.arguments if a.mode == "v"),
+            "prokind": f.kind[0],
+            "prosecdef": f.security == "definer",
+            "proleakproof": f.leakproof,
+            "proisstrict": f.strict,
+            "proretset": f.returns_set,
+            "provolatile": f.volatility,
+            "proparallel": f.parallel[0],
+            "pronargs": len(f.inputs),
+            "pronargdefaults": len(defaults),
+            "prorettype": oid(f.result),
+            "proargtypes": list(map(oid, f.inputs)),
+            "proallargtypes": list(map(oid, f.arguments)) if has_modes else None,
+            "proargmodes": [a.mode for a in f.arguments] if has_modes else None,
+            "proargnames": [a.name for a in f.arguments] if any(a.name for a in f.arguments) else None,
+            "proargdefaults": ", ".join(defaults) or None,
+            "prosrc": "" if f.form else f.body,
+            "prosqlbody": f.body if f.form else None,
+            "proconfig": [f"{name}={value}" for name, value in f.settings] or None,
+        }
+
+
+def stored_aggregates(builtins: Builtins, view: View) -> Iterator[Row]:
+    """Rows of pg_aggregate."""
+
+    def oid(callee: Callee | None) -> int:
+        return (
+            callee.function_id or next((one.oid for one in builtins.by_name.get(callee.name, ())), 0)
+            if callee
+            else 0
+        )
+
+    for function in view.catalog.functions(view.info.database_id):
+        if desc := function.aggregate:
+            yield {
+                "aggfnoid": function.id,
+                "aggkind": "n",
+                "aggtransfn": oid(desc.step),
+                "aggfinalfn": oid(desc.final),
+                "aggfinalextra": desc.extra,
+                "aggfinalmodify": "r",
+                "aggmfinalmodify": "r",
+                "aggtranstype": desc.state_oid,
+                "agginitval": desc.start,
+            }
+
+
+def _specific(view: View, function: FunctionDesc) -> Row:
+    return {
+        "specific_catalog": view.info.database,
+        "specific_schema": schema_name(view, function.schema_id),
+        "specific_name": f"{function.name}_{function.id}",
+    }
+
+
+def _data_type(view: View, argument: ArgumentDesc, prefix: str = "") -> Row:
+    oid = argument_oid(view.catalog, argument)
+    owner: Any = view.catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
+    type_ = type_by_oid(oid)
+    return {
+        "data_type": "ARRAY" if type_.element else "USER-DEFINED" if owner else format_type(oid),
+        f"{prefix}udt_catalog": view.info.database,
+        f"{prefix}udt_schema": schema_name(view, owner.schema_id) if owner else "pg_catalog",
+        f"{prefix}udt_name": "_" * (oid % 2) + owner.name if owner else type_.name,
+    }
+
+
+def info_routines(view: View) -> Iterator[Row]:
+    """information_schema.routines."""
+    for f in view.catalog.functions(view.info.database_id):
+        yield {
+            **_specific(view, f),
+            **({} if f.procedure else _data_type(view, f.result, "type_")),
+            "routine_catalog": view.info.database,
+            "routine_schema": schema_name(view, f.schema_id),
+            "routine_name": f.name,
+            "routine_type": f.kind.upper(),
+            "routine_body": "SQL" if f.language == "sql" else "EXTERNAL",
+            "routine_definition": "" if f.form else f.body,
+            "external_language": f.language.upper(),
+            "parameter_style": "GENERAL",
+            "is_deterministic": "YES" if f.volatility == "i" else "NO",
+            "sql_data_access": "MODIFIES",
+            "is_null_call": None if f.procedure else "YES" if f.strict else "NO",
+            "schema_level_routine": "YES",
+            "security_type": f.security.upper(),
+        }
+
+
+def info_parameters(view: View) -> Iterator[Row]:
+    """information_schema.parameters."""
+    for function in view.catalog.functions(view.info.database_id):
+        for number, argument in enumerate(function.arguments, 1):
+            yield {
+                **_specific(view, function),
+                **_data_type(view, argument),
+                "ordinal_position": number,
+                "parameter_mode": _MODES[argument.mode.replace("v", "i")],
+                "is_result": "NO",
+                "parameter_name": argument.name or None,
+                "parameter_default": argument.default,
+            }
+
+
+# --- definitions
+
+
+def for_reader(context: CatalogContext, expression: str) -> str:
+    """A kept expression with the names that the session's search path needs."""
+    catalog, here = context.catalog, context.info.database_id
+    return Namespace(catalog, here).expression_for(
+        Namespace(catalog, here, context.info.search_path), expression
+    )
+
+
+def _named(context: CatalogContext, argument: ArgumentDesc) -> str:
+    type_ = argument_type(context.catalog, argument, context.info.search_path)
+    return f"{quote_ident(argument.name)} {type_}" if argument.name else type_
+
+
+def _arguments(context: CatalogContext, function: FunctionDesc, *, defaults: bool = True) -> str:
+    parts = []
+    for a in function.arguments:
+        if a.mode != "t":
+            mode = f"{_MODES[a.mode]} " if a.mode != "i" or function.procedure else ""
+            parts.append(
+                mode
+                + _named(context, a)
+                + (f" DEFAULT {_default(context, a)}" if a.default and defaults else "")
+            )
+    return ", ".join(parts)
+
+
+def _default(context: CatalogContext, argument: ArgumentDesc) -> str:
+    text = argument.default or ""
+    if re.fullmatch("NULL|'(?:[^']|'')*'", text) and type_by_oid(argument.type_oid).category != "P":
+        return f"{text}::{argument_type(context.catalog, argument, context.info.search_path)}"
+    return for_reader(context, text)
+
+
+def _result(context: CatalogContext, function: FunctionDesc) -> str | None:
+    if columns := [_named(context, a) for a in function.arguments if a.mode == "t"]:
+        return f"TABLE({', '.join(columns)})"
+    return None if function.procedure else "SETOF " * function.returns_set + _named(context, function.result)
+
+
+def _standard_body(context: CatalogContext, function: FunctionDesc) -> str | None:
+    if not function.form:
+        return None
+    catalog, here = context.catalog, function.database_id
+    own, reader = (
+        Namespace(catalog, here, function.search_path, function.uses),
+        Namespace(catalog, here, context.info.search_path),
+    )
+    texts = [
+        own.statement_for(reader, function.body[node.pos - 1 : node.end]) for node in parse(function.body)
+    ]
+    if function.form == "RETURN":
+        return "RETURN" + texts[0].removeprefix("SELECT")
+    return "BEGIN ATOMIC\n" + "".join(f" {text};\n" for text in texts) + "END"
+
+
+def _setting(name: str, value: str) -> str:
+    values = [part.strip().strip('"') for part in value.split(",")] if name == "search_path" else [value]
+    return f"SET {name} TO {', '.join(map(quote_literal, values))}"
+
+
+def _definition(context: CatalogContext, f: FunctionDesc) -> str:
+    options = (
+        _VOLATILITIES[f.volatility],
+        f"PARALLEL {f.parallel.upper()}" * (f.parallel != "unsafe"),
+        "STRICT" * f.strict,
+        "SECURITY DEFINER" * (f.security == "definer"),
+        "LEAKPROOF" * f.leakproof,
+        f"COST {f.cost:g}" * (f.cost != 100),
+        f"ROWS {f.rows:g}" * (f.rows != 1000),
+    )
+    lines = (
+        f"CREATE OR REPLACE {f.kind.upper()} {qualified(context.catalog, f, ())}({_arguments(context, f)})",
+        "" if f.procedure else f"RETURNS {_result(context, f)}",
+        f"LANGUAGE {f.language}",
+        " ".join(filter(None, options)),
+        *(_setting(*setting) for setting in f.settings),
+    )
+    quote = f"${f.kind}"
+    while quote in f.body:
+        quote += "x"
+    body = _standard_body(context, f) or f"AS {quote}${f.body}{quote}$"
+    return "\n ".join(filter(None, lines)) + f"\n{body}\n"
+
+
+def _is_visible(context: CatalogContext, function: FunctionDesc) -> bool:
+    return context.catalog.descriptors[function.schema_id].name in context.info.search_path
+
+
+_OF_STORED: Final[dict[str, Callable[[CatalogContext, FunctionDesc], Any]]] = {
+    "pg_get_function_result": _result,
+    "pg_get_function_arguments": _arguments,
+    "pg_get_function_identity_arguments": partial(_arguments, defaults=False),
+    "pg_get_function_sqlbody": _standard_body,
+    "pg_get_functiondef": _definition,
+    "pg_function_is_visible": _is_visible,
+}
+
+
+def knowing_stored(function: CatalogFunction) -> CatalogFunction:
+    """One that describes built-in functions, as one that describes those of users too."""
+    of_stored = _OF_STORED.get(function.name)
+    if of_stored is None:
+        return function
+
+    def describe(context: CatalogContext, oid: int) -> Any:
+        found = by_oid(context, oid)
+        return of_stored(context, found) if isinstance(found, FunctionDesc) else function.fn(context, oid)
+
+    return replace(function, fn=describe)

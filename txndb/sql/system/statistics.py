@@ -1,0 +1,65 @@
+"""pg_statistic_ext, and the functions that describe its rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final
+
+from txndb.sql.catalog.descriptors import StatisticsDesc
+from txndb.sql.catalog.inheritance import shown_columns
+from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.signatures import qualified
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
+from txndb.sql.parse import ast, parse_one
+from txndb.sql.system.relations import Row, View
+
+PG_STATISTIC_EXT: Final = 3381
+_LETTERS: Final = {"ndistinct": "d", "dependencies": "f", "mcv": "m"}
+
+
+def pg_statistic_ext(view: View) -> Iterator[Row]:
+    """Statistics objects."""
+    for table in view.catalog.tables(view.info.database_id):
+        for one in table.statistics:
+            query: Any = parse_one(f"SELECT {_listed(one)}")
+            exprs = [target.expr for target in query.body.targets]
+            keys = [
+                shown_columns(table)[e.parts[-1]].position + 1 for e in exprs if isinstance(e, ast.ColumnRef)
+            ]
+            kinds = [_LETTERS[kind] for kind in one.kinds or _LETTERS if len(exprs) > 1]
+            yield {
+                "oid": one.id,
+                "stxrelid": table.id,
+                "stxname": one.name,
+                "stxnamespace": table.schema_id,
+                "stxowner": table.owner_id,
+                "stxstattarget": one.target,
+                "stxkeys": keys,
+                "stxkind": kinds + ["e"] * (len(keys) < len(exprs)),
+            }
+
+
+def _listed(one: StatisticsDesc) -> str:
+    return one.expression[len("ROW(") : -1]
+
+
+def _definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
+    catalog, here = context.catalog, context.info.database_id
+    for table in catalog.tables(here):
+        for one in table.statistics:
+            if one.id == oid:
+                listed = Namespace(catalog, here).expression_for(
+                    Namespace(catalog, here, context.info.search_path), _listed(one)
+                )
+                name = ".".join(map(quote_identifier, (catalog.descriptors[table.schema_id].name, one.name)))
+                kinds = f" ({', '.join(one.kinds)})" if one.kinds else ""
+                source = qualified(catalog, table, context.info.search_path)
+                return f"CREATE STATISTICS {name}{kinds} ON {listed} FROM {source}" if whole else listed
+    return None
+
+
+def statistics_functions() -> Iterator[CatalogFunction]:
+    yield CatalogFunction("pg_get_statisticsobjdef", (26,), 25, partial(_definition, True))
+    yield CatalogFunction("pg_get_statisticsobjdef_columns", (26,), 25, partial(_definition, False))

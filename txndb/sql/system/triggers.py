@@ -1,0 +1,119 @@
+"""Triggers in the system catalogue: pg_trigger, information_schema.triggers, pg_get_triggerdef."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final, cast
+
+from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
+from txndb.sql.catalog.signatures import qualified
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.system.objects import schema_name
+from txndb.sql.system.relations import Row, View
+from txndb.sql.system.routines import for_reader
+from txndb.sql.types.text.strings import quote_ident, quote_literal
+
+_BITS: Final = {
+    "AFTER": 0,
+    "BEFORE": 2,
+    "INSERT": 4,
+    "DELETE": 8,
+    "UPDATE": 16,
+    "TRUNCATE": 32,
+    "INSTEAD": 64,
+}
+_DEFERRALS: Final = {
+    "": "NOT DEFERRABLE INITIALLY IMMEDIATE",
+    "i": "DEFERRABLE INITIALLY IMMEDIATE",
+    "d": "DEFERRABLE INITIALLY DEFERRED",
+}
+
+
+def _triggers(source: View | CatalogContext) -> Iterator[tuple[TableDesc | ViewDesc, TriggerDesc]]:
+    for owner in source.catalog.relations(source.info.database_id):
+        if not isinstance(owner, SequenceDesc):
+            yield from ((owner, trigger) for trigger in owner.triggers)
+
+
+def pg_trigger(view: View) -> Iterator[Row]:
+    """Those that users made: foreign keys have none."""
+    for owner, t in _triggers(view):
+        yield {
+            "oid": t.id,
+            "tgrelid": owner.id,
+            "tgparentid": t.parent_id,
+            "tgname": t.name,
+            "tgfoid": t.function_id,
+            "tgtype": t.for_each_row + sum(_BITS[word] for word in (t.timing, *t.events)),
+            "tgenabled": t.state,
+            "tgconstraint": t.id * t.constraint,
+            "tgdeferrable": bool(t.deferral),
+            "tginitdeferred": t.deferral == "d",
+            "tgnargs": len(t.arguments),
+            "tgattr": [position + 1 for position in t.columns],
+            "tgargs": b"".join(argument.encode() + b"\0" for argument in t.arguments),
+            "tgqual": t.when,
+            "tgoldtable": t.old_table or None,
+            "tgnewtable": t.new_table or None,
+        }
+
+
+def _timing(trigger: TriggerDesc) -> str:
+    return trigger.timing.replace("INSTEAD", "INSTEAD OF")
+
+
+def _action(catalog: Catalog, trigger: TriggerDesc, path: Sequence[str]) -> str:
+    name = qualified(catalog, cast(FunctionDesc, catalog.by_id(trigger.function_id)), path)
+    return f"EXECUTE FUNCTION {name}({', '.join(map(quote_literal, trigger.arguments))})"
+
+
+def info_triggers(view: View) -> Iterator[Row]:
+    """A row for each event but TRUNCATE."""
+    order: Counter[tuple[int, str, str, bool]] = Counter()
+    for owner, t in _triggers(view):
+        for event in (event for event in t.events if event != "TRUNCATE"):
+            order[kind := (owner.id, event, t.timing, t.for_each_row)] += 1
+            yield {
+                **dict.fromkeys(("trigger_catalog", "event_object_catalog"), view.info.database),
+                **dict.fromkeys(
+                    ("trigger_schema", "event_object_schema"), schema_name(view, owner.schema_id)
+                ),
+                "trigger_name": t.name,
+                "event_manipulation": event,
+                "event_object_table": owner.name,
+                "action_order": order[kind],
+                "action_condition": t.when and f"({t.when})",
+                "action_statement": _action(view.catalog, t, ("public",)),
+                "action_orientation": "ROW" if t.for_each_row else "STATEMENT",
+                "action_timing": _timing(t),
+                "action_reference_old_table": t.old_table or None,
+                "action_reference_new_table": t.new_table or None,
+            }
+
+
+def trigger_definition(context: CatalogContext, oid: int, pretty: bool = False) -> str | None:
+    """The statement that makes it."""
+    found = next((pair for pair in _triggers(context) if pair[1].id == oid), None)
+    if found is None:
+        return None
+    (owner, t), path = found, context.info.search_path
+    names = {column.position: quote_ident(column.name) for column in owner.columns}
+    columns = f" OF {', '.join(names[position] for position in t.columns)}" * bool(t.columns)
+    tables = [
+        f"{side} TABLE AS {quote_ident(name)}"
+        for side, name in (("OLD", t.old_table), ("NEW", t.new_table))
+        if name
+    ]
+    parts = (
+        f"CREATE {'CONSTRAINT ' * t.constraint}TRIGGER {quote_ident(t.name)} {_timing(t)}",
+        " OR ".join(event + columns * (event == "UPDATE") for event in _BITS if event in t.events),
+        f"ON {qualified(context.catalog, owner, path if pretty else ())}",
+        _DEFERRALS[t.deferral] * t.constraint,
+        *(["REFERENCING", *tables] if tables else ()),
+        f"FOR EACH {'ROW' if t.for_each_row else 'STATEMENT'}",
+        t.when and f"WHEN ({for_reader(context, t.when)})",
+        _action(context.catalog, t, path),
+    )
+    return " ".join(filter(None, parts))

@@ -1,0 +1,195 @@
+"""The views of pg_catalog: pg_tables, pg_indexes, pg_sequences, pg_settings, …"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from txndb.sql.catalog.acl.checker import role_name
+from txndb.sql.catalog.acl.lists import SELECT, USAGE
+from txndb.sql.catalog.descriptors import EXTENSIONS, PUBLIC_SCHEMA_ID, ROOT_ROLE_ID
+from txndb.sql.catalog.mentions import PUBLIC
+from txndb.sql.system.objects import (
+    index_definition,
+    indexes_of,
+    schema_name,
+)
+from txndb.sql.system.relations import Row, View
+from txndb.sql.system.viewtext import definition
+
+FIRST_EXTENSION: Final = 16_400
+"""pg_dump takes those below 16,384 for part of every database."""
+_MEMORY: Final = re.compile(r"(\d+)(kB|MB|GB)\Z")
+_KILOBYTES: Final = {"kB": 1, "MB": 1 << 10, "GB": 1 << 20}
+
+
+def pg_tables(view: View) -> Iterator[Row]:
+    """Tables."""
+    owner = role_name(view.catalog, ROOT_ROLE_ID)
+    for relation in view.relations:
+        if relation.kind == "r":
+            yield {"schemaname": relation.schema, "tablename": relation.name, "tableowner": owner}
+    for table in view.catalog.tables(view.info.database_id):
+        if table.query:
+            continue
+        yield {
+            "schemaname": schema_name(view, table.schema_id),
+            "tablename": table.name,
+            "tableowner": role_name(view.catalog, table.owner_id),
+            "hasindexes": table.has_primary_key or bool(table.indexes),
+            "hasrules": False,
+            "hastriggers": bool(table.triggers or table.foreign_keys or table.referenced_by),
+            "rowsecurity": table.row_security,
+        }
+
+
+def pg_views(view: View) -> Iterator[Row]:
+    """Views."""
+    owner = role_name(view.catalog, ROOT_ROLE_ID)
+    for relation in view.relations:
+        if relation.kind == "v":
+            yield {"schemaname": relation.schema, "viewname": relation.name, "viewowner": owner}
+    for found in view.catalog.views(view.info.database_id):
+        yield {
+            "schemaname": schema_name(view, found.schema_id),
+            "viewname": found.name,
+            "viewowner": role_name(view.catalog, found.owner_id),
+            "definition": definition(view.catalog, found, PUBLIC),
+        }
+
+
+def pg_matviews(view: View) -> Iterator[Row]:
+    """Materialized views."""
+    for table in view.catalog.tables(view.info.database_id):
+        if table.query:
+            yield {
+                "schemaname": schema_name(view, table.schema_id),
+                "matviewname": table.name,
+                "matviewowner": role_name(view.catalog, table.owner_id),
+                "hasindexes": bool(table.indexes),
+                "ispopulated": table.populated,
+                "definition": definition(view.catalog, table, PUBLIC),
+            }
+
+
+def pg_indexes(view: View) -> Iterator[Row]:
+    """Indexes with their definitions."""
+    for table in view.catalog.tables(view.info.database_id):
+        schema = schema_name(view, table.schema_id)
+        for index, _ in indexes_of(table):
+            yield {
+                "schemaname": schema,
+                "tablename": table.name,
+                "indexname": index.name,
+                "indexdef": index_definition(table, index, schema),
+            }
+
+
+def pg_sequences(view: View) -> Iterator[Row]:
+    """Sequences. The last value is shown to roles that may use or read the sequence."""
+    may = view.info.authority(view.catalog)
+    for sequence in view.catalog.sequences(view.info.database_id):
+        yield {
+            "schemaname": schema_name(view, sequence.schema_id),
+            "sequencename": sequence.name,
+            "sequenceowner": role_name(view.catalog, sequence.owner_id),
+            "data_type": sequence.type_oid,
+            "start_value": sequence.start,
+            "min_value": sequence.lowest,
+            "max_value": sequence.max_value,
+            "increment_by": sequence.increment,
+            "cycle": sequence.cycle,
+            "cache_size": sequence.cache,
+            "last_value": view.info.last_values.get(sequence.id)
+            if may.has(sequence, SELECT + USAGE)
+            else None,
+        }
+
+
+def pg_stat_user_tables(view: View) -> Iterator[Row]:
+    """Tables; nothing is counted."""
+    for table in view.catalog.tables(view.info.database_id):
+        yield {"relid": table.id, "schemaname": schema_name(view, table.schema_id), "relname": table.name}
+
+
+def pg_stat_user_indexes(view: View) -> Iterator[Row]:
+    """Indexes; nothing is counted."""
+    for table in view.catalog.tables(view.info.database_id):
+        for index, _ in indexes_of(table):
+            yield {
+                "relid": table.id,
+                "indexrelid": index.id,
+                "schemaname": schema_name(view, table.schema_id),
+                "relname": table.name,
+                "indexrelname": index.name,
+            }
+
+
+def pg_stat_database(view: View) -> Iterator[Row]:
+    """Databases; nothing is counted."""
+    for database in view.catalog.databases():
+        yield {"datid": database.id, "datname": database.name}
+
+
+def pg_settings(view: View) -> Iterator[Row]:
+    """The session's parameters."""
+    parameters = view.info.parameters
+    if parameters is None:
+        return
+    for name, told, default, fixed in parameters.described():
+        memory = _MEMORY.match(told)
+        value = str(int(memory[1]) * _KILOBYTES[memory[2]]) if memory is not None else told
+        number = value.lstrip("-").isdigit()
+        switch = value in ("on", "off")
+        yield {
+            "name": name,
+            "setting": value,
+            "unit": "kB" if memory is not None else "ms" if name.endswith("_timeout") else None,
+            "context": "internal" if fixed else "user",
+            "vartype": "bool" if switch else "integer" if number else "string",
+            "source": "default" if told == default else "session",
+            "boot_val": default,
+            "reset_val": default,
+            "pending_restart": False,
+        }
+
+
+def pg_prepared_statements(view: View) -> Iterator[Row]:
+    """The session's; each is planned for all parameters."""
+    for name, text, time_us, types, by_statement in view.info.prepared() if view.info.prepared else ():
+        yield {
+            "name": name,
+            "statement": text,
+            "prepare_time": time_us,
+            "parameter_types": types,
+            "from_sql": by_statement,
+            "generic_plans": 0,
+            "custom_plans": 0,
+        }
+
+
+def pg_cursors(view: View) -> Iterator[Row]:
+    """The session's cursors and portals."""
+    columns = ("name", "statement", "is_holdable", "is_binary", "is_scrollable", "creation_time")
+    for row in view.info.cursors():
+        yield dict(zip(columns, row, strict=True))
+
+
+def pg_extension(view: View) -> Iterator[Row]:
+    """Those that the database was told to have."""
+    database = view.catalog.database(view.info.database)
+    for name in database.extensions if database is not None else ():
+        yield {
+            "oid": FIRST_EXTENSION + list(EXTENSIONS).index(name),
+            "extname": name,
+            "extowner": ROOT_ROLE_ID,
+            "extnamespace": PUBLIC_SCHEMA_ID,
+            "extrelocatable": True,
+            "extversion": EXTENSIONS[name],
+        }
+
+
+def pg_timezone_names(view: View) -> Iterator[Row]:
+    """The zone every server knows; named zones come from the host's database and are not listed."""
+    yield {"name": "UTC", "abbrev": "UTC", "is_dst": False}
