@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from typing import Any, TypeVar
 
-from txndb.cluster.identity import SPOKEN
+from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.node import Node
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
@@ -48,7 +48,7 @@ class LeaseWorld:
         *canaries: str,
         seed: int = 1,
         started: int = NODES,
-        speaks: int = SPOKEN,
+        speaks: int = BINARY_VERSION,
         machines: int = NODES,
         policy: Policy = Policy(),
         localities: Sequence[str] = (),
@@ -178,7 +178,7 @@ class LeaseWorld:
         return (await connection.execute(sql)).rows
 
 
-def leased(*canaries: str, tables: Sequence[str] = ("t",), speaks: int = SPOKEN) -> LeaseWorld:
+def leased(*canaries: str, tables: Sequence[str] = ("t",), speaks: int = BINARY_VERSION) -> LeaseWorld:
     """A world with tables of one row that every node holds a lease for; rules named are switched off."""
     world = LeaseWorld(*canaries, speaks=speaks)
     for table in tables:

@@ -16,7 +16,7 @@ from txndb.errors import RetryError, SqlError
 from txndb.ids import NodeId, Timestamp
 from txndb.sim.nemesis import both
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
-from txndb.sql.catalog.readset import ways_to
+from txndb.sql.catalog.readset import lookup_keys
 from txndb.sql.ddl import create
 
 LEASE_S = LEASE_US / 1e6
@@ -143,7 +143,7 @@ def test_d5_a_lease_that_was_still_being_taken_ends_too(
     leases = node.sql.leases
     held = leases._held
     assert held is not None and process is not None
-    uses = frozenset(ways_to(held.catalog.tables(DEFAULTDB_ID)[0]))
+    uses = frozenset(lookup_keys(held.catalog.tables(DEFAULTDB_ID)[0]))
     row = LeaseRow(held.number + 5, held.not_after, node.incarnation)
     change = Change(1, row.number, Timestamp(1), b"", node.incarnation, list(uses), True)
     leases._acquiring = process.spawn(asyncio.sleep(1.0))  # so that it takes no newer one

@@ -376,7 +376,7 @@ class RangeScript:
     def _do_loosen(self, command: Command) -> None:
         _, txn, token = self._txn(command)
         shared, freed = (command.options.get(name, "").encode().split(b",") for name in ("shared", "freed"))
-        self._send(api.Loosen(txn, token, int(command.args[1]), shared, freed))
+        self._send(api.DowngradeLocks(txn, token, int(command.args[1]), shared, freed))
 
     def _do_validate(self, command: Command) -> None:
         name, txn, token = self._txn(command)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from txndb.client.tls_options import Protection
+from txndb.client.tls_options import TlsOptions
 from txndb.server.access.certificates import Certificates
 from txndb.server.access.rules import Client, default_rules, parse_rules, read_rules
 from txndb.shell.prompt import _history
@@ -91,7 +91,7 @@ def test_an_operators_own_chain_and_other_authorities_for_clients(certs):
     make("middle", "-CA ca.crt -CAkey ca.key")
     make("node", "-CA middle.crt -CAkey middle.key -addext subjectAltName=DNS:txndb-node")
     (certs / "node.crt").write_text((certs / "node.crt").read_text() + (certs / "middle.crt").read_text())
-    asked = Protection(
+    asked = TlsOptions(
         "verify-full",
         sslrootcert="ca/ca.crt",
         sslcert="certs/client.root.crt",

@@ -8,7 +8,7 @@ from txndb.client import OperationalError
 from txndb.client.passwords import Login
 from txndb.errors import ProtocolError, SqlError
 from txndb.server.access.scram import Exchange
-from txndb.server.access.throttle import Brake
+from txndb.server.access.throttle import LoginThrottle
 from txndb.sql.catalog.acl.verifiers import Verifier
 
 VERIFIER = Verifier.of("sesame", b"salt", 1)
@@ -54,7 +54,7 @@ def test_no_password_leaves_unbound_where_binding_is_required(code):
 
 def test_many_connections_get_no_more_verdicts_than_one():
     async def story():
-        brake = Brake()
+        brake = LoginThrottle()
         tries = [("a", "ann", False)] * 5 + [("a", "ann", True), ("a", "bob", True), ("b", "ann", True)]
         tries += [("c", str(number), False) for number in range(21)]
         tasks = [asyncio.create_task(brake.hold(host, user, right=right)) for host, user, right in tries]

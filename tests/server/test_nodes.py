@@ -11,7 +11,7 @@ import txndb
 from txndb.errors import CorruptionError, StoreError
 from txndb.server.disk.datadir import DataDir
 from txndb.server.embedded import NoPeers
-from txndb.server.environment import ServerBody
+from txndb.server.environment import RealEnvironment
 from txndb.server.timesource import make_time_source
 from txndb.shell.cli import main
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
@@ -88,7 +88,7 @@ def test_G13_the_last_node_is_recovered_and_the_lost_ones_stay_out(cluster):
 
 def test_a_node_that_met_damage_does_not_start_again(tmp_path):
     async def meet_damage():
-        body = ServerBody(data, make_time_source("auto"), NoPeers(), fatal=lambda error: None)
+        body = RealEnvironment(data, make_time_source("auto"), NoPeers(), fatal=lambda error: None)
         body.has_peers = lambda: True
         body.fatal(CorruptionError("a block is damaged"))
         await body.close()

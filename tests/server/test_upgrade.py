@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import txndb
-from txndb.cluster.identity import SPOKEN
+from txndb.cluster.identity import BINARY_VERSION
 from txndb.errors import StoreError
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
@@ -89,11 +89,11 @@ def test_up_and_back(old, version, tmp_path):
         roll((2, 3), None)
         roll((3, 2, 1), old)
         roll((1, 2, 3), None)
-        until(lambda: all(node.status()["cluster_version"] == SPOKEN for node in nodes.values()))
+        until(lambda: all(node.status()["cluster_version"] == BINARY_VERSION for node in nodes.values()))
         over.set()
         load.result()
         with pytest.raises(
-            StoreError, match="identity is unreadable" if version == 1 else f"version {SPOKEN}"
+            StoreError, match="identity is unreadable" if version == 1 else f"version {BINARY_VERSION}"
         ):
             run(3, old)
         with txndb.connect(url) as conn:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from txndb.cluster.members.host_clock import WanderingNode
+from txndb.cluster.members.host_clock import HostClockNode
 from txndb.sim.machine.process import NodeBrain
 from txndb.sim.options import ELSEWHERE_US, MOVED, Fault
 from txndb.sim.run import NODE_PARTS, Request, load_parts
@@ -40,7 +40,7 @@ def test_t1_everybody_allows_for_the_clock_of_a_node_that_moved() -> None:
 def test_t1_a_node_that_moved_and_asks_nobody_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither when it starts nor when it meets the others."""
 
-    async def ask_nobody(host: WanderingNode, join: list[str]) -> None:
+    async def ask_nobody(host: HostClockNode, join: list[str]) -> None:
         host.clock.placed = True
 
     monkeypatch.setattr("txndb.cluster.members.host_clock.find_out", ask_nobody)

@@ -15,7 +15,7 @@ from txndb.encoding.rows import join_rows
 from txndb.errors import RetryError
 from txndb.ids import Timestamp, make_timestamp
 from txndb.limits import NodeLimits
-from txndb.storage.mvcc import Digester
+from txndb.storage.mvcc import ScanReducer
 from txndb.txn.api import KeyValue, Lock, Predicate, Validity
 
 BATCH = 256
@@ -70,14 +70,14 @@ class FakeKV:
     def snapshot(self, at: Timestamp | None = None) -> FakeSnapshot:
         return FakeSnapshot(self, at)
 
-    def test(self, program: bytes) -> Predicate | Digester | None:
+    def test(self, program: bytes) -> Predicate | ScanReducer | None:
         if not program:
             return None
         assert self.compile_program is not None, "no program compiler was injected"
         return self.compile_program(program)
 
 
-def digest(digester: Digester, values: list[bytes]) -> list[KeyValue]:
+def digest(digester: ScanReducer, values: list[bytes]) -> list[KeyValue]:
     """One page's answer."""
     take, answer = digester.start()
     for first in range(0, len(values), 100):
@@ -117,7 +117,7 @@ class FakeSnapshot:
         self.kv.requests += 1
         ts = self.fix()
         test = self.kv.test(program)
-        if isinstance(test, Digester):
+        if isinstance(test, ScanReducer):
             found = [
                 self.kv.read(key, ts) for key in self.kv.data.irange(start, end, inclusive=(True, False))
             ]
@@ -141,7 +141,7 @@ class FakeSnapshot:
         if batch:
             yield batch
 
-    def may_digest(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         return True
 
 
@@ -196,7 +196,7 @@ class FakeTxn:
         self.spans_read.append((start, end))
         test = self.kv.test(program)
         keys = {k: None for k in self.kv.data.irange(start, end, inclusive=(True, False))}
-        if isinstance(test, Digester):
+        if isinstance(test, ScanReducer):
             found = [self.kv.read(key, self._start) for key in keys]
             values = [value for value in found if value is not None]
             for first in range(0, len(values), BATCH):
@@ -221,7 +221,7 @@ class FakeTxn:
         if batch:
             yield batch
 
-    def may_digest(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         return not any(self.writes.irange(start, end, inclusive=(True, False)))
 
     def put(self, key: bytes, value: bytes) -> None:

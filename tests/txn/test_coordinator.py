@@ -763,9 +763,9 @@ def test_digests_are_asked_for_where_all_members_know_them_and_nothing_was_writt
         txn = gateway.begin()
         txn.put(b"c", b"1")
         views = (SnapshotReads(gateway, None), txn)
-        assert [view.may_digest(b"a", b"c") for view in views] == [True, True]
-        assert [view.may_digest(b"a", b"d") for view in views] == [True, False]
+        assert [view.can_push_down(b"a", b"c") for view in views] == [True, True]
+        assert [view.can_push_down(b"a", b"d") for view in views] == [True, False]
         gateway.version_in_use = 1
-        assert [view.may_digest(b"a", b"c") for view in views] == [False, False]
+        assert [view.can_push_down(b"a", b"c") for view in views] == [False, False]
 
     run(story)

@@ -1,4 +1,4 @@
-"""Connections for asyncio: a `Dialogue` for tasks. One at a time talks, the others wait for it."""
+"""Connections for asyncio: a `ProtocolSession` for tasks. One at a time talks, the others wait for it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from txndb.aio.waiting import Suspending
 from txndb.client.connection import ConnectionState
 from txndb.client.dial import APPLICATION_NAME
 from txndb.client.placeholders import Parameters
-from txndb.client.protocol_session import Dialogue, read_arguments
+from txndb.client.protocol_session import ProtocolSession, read_arguments
 from txndb.client.waiting import Steps
 from txndb.client.wire import Answer, chunks_of
 from txndb.pgwire.backend import NotificationResponse
@@ -23,7 +23,7 @@ T = TypeVar("T")
 class Connection(ConnectionState):
     """Made by `connect`. Its methods mean what those of `txndb.Connection` mean."""
 
-    def __init__(self, dialogue: Dialogue) -> None:
+    def __init__(self, dialogue: ProtocolSession) -> None:
         super().__init__(dialogue)
         self._lock = asyncio.Lock()
 
@@ -104,4 +104,4 @@ async def connect(
     where, manner = read_arguments(
         target, paramstyle, autocommit, user, password, database, application_name, options
     )
-    return Connection(await Dialogue.reach(where, Suspending(), manner))
+    return Connection(await ProtocolSession.reach(where, Suspending(), manner))

@@ -9,7 +9,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from txndb.aio.connection import Connection
 from txndb.client.errors import Error
-from txndb.client.retry import ATTEMPTS_MAX, Replays, leaving, without_autocommit
+from txndb.client.retry import ATTEMPTS_MAX, RetryPolicy, leaving, without_autocommit
 from txndb.client.waiting import Steps
 
 T = TypeVar("T")
@@ -20,7 +20,7 @@ async def run_transaction(
     conn: Connection, fn: Callable[[Connection], Awaitable[T]], *, attempts: int = ATTEMPTS_MAX
 ) -> T:
     """Await `fn(conn)` in a transaction and commit it, as `txndb.run_transaction` does."""
-    replays = Replays(attempts)
+    replays = RetryPolicy(attempts)
     with without_autocommit(conn):
         while True:
             try:

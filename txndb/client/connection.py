@@ -1,4 +1,5 @@
-"""PEP 249 connections: a `Dialogue` for threads. One at a time talks, the others wait for it (threadsafety 2)."""
+"""PEP 249 connections: a `ProtocolSession` for threads. One at a time talks, the others wait for it (threadsafety
+2)."""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ from txndb.client.dial import APPLICATION_NAME, Dialer
 from txndb.client.errors import ProgrammingError
 from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters
-from txndb.client.protocol_session import Dialogue, Manner, read_arguments
+from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
 from txndb.client.waiting import BLOCKING, Steps, finish
 from txndb.client.wire import Answer, chunks_of
 from txndb.pgwire.backend import NotificationResponse
@@ -36,7 +37,7 @@ class ConnectionState:
     ProgrammingError = errors.ProgrammingError
     NotSupportedError = errors.NotSupportedError
 
-    def __init__(self, dialogue: Dialogue) -> None:
+    def __init__(self, dialogue: ProtocolSession) -> None:
         self._dialogue = dialogue
         self.replaying = threading.Lock()
         """Held by `run_transaction`."""
@@ -103,15 +104,17 @@ class Connection(ConnectionState):
 
     def __init__(
         self,
-        dialer: Dialer | Dialogue,
+        dialer: Dialer | ProtocolSession,
         *,
         paramstyle: str = "pyformat",
         autocommit: bool = False,
         settings: dict[str, str] | None = None,
     ) -> None:
         """Over a dialogue that is open, or a new one that the keywords describe."""
-        if not isinstance(dialer, Dialogue):
-            dialer = finish(Dialogue.open(dialer, BLOCKING, Manner(paramstyle, autocommit, settings or {})))
+        if not isinstance(dialer, ProtocolSession):
+            dialer = finish(
+                ProtocolSession.open(dialer, BLOCKING, ConnectOptions(paramstyle, autocommit, settings or {}))
+            )
         super().__init__(dialer)
         self._lock = threading.RLock()
 
@@ -210,4 +213,4 @@ def connect(
     where, manner = read_arguments(
         target, paramstyle, autocommit, user, password, database, application_name, options
     )
-    return Connection(finish(Dialogue.reach(where, BLOCKING, manner)))
+    return Connection(finish(ProtocolSession.reach(where, BLOCKING, manner)))

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from txndb import silence
 from txndb.client.errors import Error, OperationalError, from_node, lost
 from txndb.client.target import Target
-from txndb.client.transport import Carrier, negotiate
+from txndb.client.transport import Transport, negotiate
 from txndb.client.waiting import Waiter
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
@@ -57,14 +57,14 @@ def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
     return made
 
 
-def _open_carrier(index: int, target: Target, encrypted: bool) -> Carrier:
+def _open_carrier(index: int, target: Target, encrypted: bool) -> Transport:
     host = target.hosts[index][0]
     name = (target.names and target.names[index]) or host
     with ExitStack() as on_failure:
         sock = on_failure.enter_context(open_socket(target.hosts[index], target))
         tunnel = negotiate(sock, target.protection, name) if encrypted and not host.startswith("/") else None
         on_failure.pop_all()
-    return Carrier(sock, tunnel)
+    return Transport(sock, tunnel)
 
 
 def _tune(sock: socket.socket, target: Target) -> None:
@@ -145,7 +145,7 @@ class TcpDialer:
 
     async def _log_in(self, index: int, encrypted: bool, settings: dict[str, str], waiter: Waiter) -> Wire:
         target, host = self._target, self._target.hosts[index]
-        carrier = await waiter.call(lambda: _open_carrier(index, target, encrypted), Carrier.close)
+        carrier = await waiter.call(lambda: _open_carrier(index, target, encrypted), Transport.close)
         wire = Wire(
             carrier.sock,
             lambda: _open_carrier(index, target, carrier.tunnel is not None),
@@ -222,7 +222,7 @@ class EmbeddedDialer:
             sock = await waiter.call(shared.node.connect, socket.socket.close)
         except TxndbError as error:
             raise from_node(error) from error
-        wire = Wire(sock, lambda: Carrier(shared.node.connect()), waiter, local=True)
+        wire = Wire(sock, lambda: Transport(shared.node.connect()), waiter, local=True)
         await wire.start(
             self._target.user, self._target.password, {"database": self._target.database, **settings}
         )

@@ -42,7 +42,7 @@ _STALE: Final = frozenset(("26000", "0A000"))
 _RESHAPES: Final = ("ALTER", "CREATE", "DROP")
 
 
-class Manner(msgspec.Struct, frozen=True):
+class ConnectOptions(msgspec.Struct, frozen=True):
     """How a dialogue begins. `settings` are the session's parameters, at every host."""
 
     paramstyle: str
@@ -59,7 +59,7 @@ def read_arguments(
     database: str | None = None,
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
-) -> tuple[Target, Manner]:
+) -> tuple[Target, ConnectOptions]:
     """What the arguments of `connect` mean."""
     if paramstyle not in ("pyformat", "qmark"):
         raise InterfaceError(f"paramstyle {paramstyle!r} is neither pyformat nor qmark")
@@ -71,13 +71,13 @@ def read_arguments(
     settings |= dict(parsed.settings) | dict(options or {})
     for text in (parsed.user, parsed.password, parsed.database, *settings, *settings.values()):
         text_bytes(text)
-    return parsed, Manner(paramstyle, autocommit, settings)
+    return parsed, ConnectOptions(paramstyle, autocommit, settings)
 
 
-class Dialogue:
+class ProtocolSession:
     """See the module's specification."""
 
-    def __init__(self, dialer: Dialer, waiter: Waiter, manner: Manner, wire: Wire) -> None:
+    def __init__(self, dialer: Dialer, waiter: Waiter, manner: ConnectOptions, wire: Wire) -> None:
         self.dialer = dialer
         self.wire = wire
         self.autocommit = manner.autocommit
@@ -91,26 +91,26 @@ class Dialogue:
         self._begin_message = _BEGIN
 
     @staticmethod
-    async def reach(target: Target, waiter: Waiter, manner: Manner) -> Dialogue:
+    async def reach(target: Target, waiter: Waiter, manner: ConnectOptions) -> ProtocolSession:
         """With a target, whose node is started if it is embedded."""
         dialer = await waiter.call(lambda: dialer_for(target), lambda unused: unused.close())
-        return await Dialogue.open(dialer, waiter, manner)
+        return await ProtocolSession.open(dialer, waiter, manner)
 
     @staticmethod
-    async def open(dialer: Dialer, waiter: Waiter, manner: Manner) -> Dialogue:
+    async def open(dialer: Dialer, waiter: Waiter, manner: ConnectOptions) -> ProtocolSession:
         """Over a dialer, which is the dialogue's from now on."""
         try:
-            return Dialogue(dialer, waiter, manner, await dialer.open(manner.settings, waiter))
+            return ProtocolSession(dialer, waiter, manner, await dialer.open(manner.settings, waiter))
         except BaseException:
             await waiter.call(dialer.close, lambda _: None)
             raise
 
-    async def clone(self, database: str = "", user: str = "") -> Dialogue:
+    async def clone(self, database: str = "", user: str = "") -> ProtocolSession:
         """Another one with the same place."""
         self.must_be_open()
         text_bytes(database + user)
         manner = msgspec.structs.replace(self._manner, autocommit=self.autocommit)
-        return await Dialogue.open(self.dialer.share(database, user), self._waiter, manner)
+        return await ProtocolSession.open(self.dialer.share(database, user), self._waiter, manner)
 
     async def close(self, waiter: Waiter | None = None) -> None:
         """Leave. An embedded node may have to stop: `waiter` says how that is waited for, if not as usual."""

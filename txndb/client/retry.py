@@ -26,7 +26,7 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 
-class Replays:
+class RetryPolicy:
     """Whether and when one transaction is tried again."""
 
     def __init__(self, attempts: int) -> None:
@@ -78,7 +78,7 @@ def run_transaction(conn: Connection, fn: Callable[[Connection], T], *, attempts
     `fn` must not commit, and may be called several times: what it does beside the database happens each time. Any
     exception that is not retryable rolls back and goes on; after `attempts` the last retryable error does.
     """
-    replays = Replays(attempts)
+    replays = RetryPolicy(attempts)
     with without_autocommit(conn):
         while True:
             try:

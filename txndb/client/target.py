@@ -10,7 +10,7 @@ import msgspec
 
 from txndb.client.errors import InterfaceError
 from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, must_be_honoured
-from txndb.client.tls_options import Protection
+from txndb.client.tls_options import TlsOptions
 
 DEFAULT_PORT: Final = 7432
 DEFAULT_USER: Final = "root"
@@ -34,7 +34,7 @@ class Target(msgspec.Struct, frozen=True):
     shuffled: bool = False
     keepalives: bool = True
     tcp_options: tuple[tuple[str, int], ...] = ()
-    protection: Protection = Protection()
+    protection: TlsOptions = TlsOptions()
     names: tuple[str, ...] = ()
     """Where `hostaddr` gives the addresses: what each host's certificate has to say."""
 
@@ -90,7 +90,7 @@ def _parse_url(rest: str, scheme: str) -> Target:
         shuffled=given.get("load_balance_hosts") == "random",
         keepalives=int(given.get("keepalives", 1)) != 0,
         tcp_options=tuple(pair for pair in tcp_options.items() if pair[1]),
-        protection=Protection.of(given),
+        protection=TlsOptions.of(given),
         names=_names(host_list, given),
     )
 

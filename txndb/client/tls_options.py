@@ -17,7 +17,7 @@ from txndb.tls.tunnel import POSTGRESQL, Tunnel, reason_of
 _ATTEMPTS: Final = {"disable": (False,), "allow": (False, True), "prefer": (True, False)}
 
 
-class Protection(msgspec.Struct, frozen=True):
+class TlsOptions(msgspec.Struct, frozen=True):
     """The fields are libpq's parameters."""
 
     sslmode: str = "prefer"
@@ -35,7 +35,7 @@ class Protection(msgspec.Struct, frozen=True):
     ssl_max_protocol_version: str = ""
 
     @classmethod
-    def of(cls, given: dict[str, str]) -> Protection:
+    def of(cls, given: dict[str, str]) -> TlsOptions:
         own = {name: value for name, value in given.items() if name in cls.__struct_fields__}
         if own.get("sslrootcert") == "system" and own.setdefault("sslmode", "verify-full") != "verify-full":
             raise InterfaceError("sslrootcert=system needs sslmode=verify-full")
@@ -112,7 +112,7 @@ class Protection(msgspec.Struct, frozen=True):
 
 
 @lru_cache(16)
-def _kept_context(protection: Protection, stamps: object) -> ssl.SSLContext:
+def _kept_context(protection: TlsOptions, stamps: object) -> ssl.SSLContext:
     """Making one costs as much as the handshake."""
     return protection.new_context()
 

@@ -7,7 +7,7 @@ import socket
 import ssl
 from typing import Final, NamedTuple
 
-from txndb.client.tls_options import Protection
+from txndb.client.tls_options import TlsOptions
 from txndb.client.waiting import poll
 from txndb.pgwire import frontend
 from txndb.tls.tunnel import POSTGRESQL, Tunnel
@@ -15,7 +15,7 @@ from txndb.tls.tunnel import POSTGRESQL, Tunnel
 _HANDSHAKE_BYTES: Final = 16384
 
 
-def negotiate(sock: socket.socket, protection: Protection, host: str) -> Tunnel | None:
+def negotiate(sock: socket.socket, protection: TlsOptions, host: str) -> Tunnel | None:
     """None: the server has no TLS, and none is required. `OSError` if the handshake fails."""
     direct = protection.sslnegotiation == "direct"
     if not direct:
@@ -45,7 +45,7 @@ def _receive(sock: socket.socket, count: int) -> bytes:
     raise ConnectionError("the server closed the connection")
 
 
-class Carrier(NamedTuple):
+class Transport(NamedTuple):
     sock: socket.socket
     tunnel: Tunnel | None = None
 

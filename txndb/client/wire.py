@@ -27,7 +27,7 @@ from txndb.client.errors import (
     lost,
 )
 from txndb.client.passwords import Login
-from txndb.client.transport import Carrier
+from txndb.client.transport import Transport
 from txndb.client.waiting import BLOCKING, Waiter, poll
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
@@ -36,7 +36,7 @@ from txndb.tls.tunnel import Tunnel, reason_of
 RECEIVE_BYTES: Final = 256 * 1024
 CANCEL_TIMEOUT_S: Final = 10.0
 
-Dial = Callable[[], Carrier]
+Dial = Callable[[], Transport]
 """Opens a new connection to the same server."""
 
 NextChunk = Callable[[], Awaitable[bytes | None]]
@@ -80,7 +80,7 @@ class Wire:
     ) -> None:
         self._waiter = waiter
         self._sock: socket.socket | None = sock
-        self._carrier = Carrier(sock, tunnel)
+        self._carrier = Transport(sock, tunnel)
         self._dial = dial
         self._local = local
         self._parser = backend.BackendParser()
@@ -148,7 +148,7 @@ class Wire:
 
     async def cancel(self) -> None:
         """Ask the server, over another connection, to end what runs here with 57014."""
-        carrier = await self._waiter.call(self._dial, Carrier.close)
+        carrier = await self._waiter.call(self._dial, Transport.close)
         with carrier.sock as sock:
             sock.sendall(carrier.sealed(frontend.cancel_request(*self._key)))
             # The server hangs up when it has done it: no later statement is hit.

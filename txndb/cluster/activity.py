@@ -17,7 +17,7 @@ from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import TxndbError, UnavailableError
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
-from txndb.sql.catalog.activity import RowLocks, Survey
+from txndb.sql.catalog.activity import ClusterActivity, RowLocks
 from txndb.sql.session.registry import Sessions
 from txndb.txn.recovery import gather
 
@@ -40,7 +40,7 @@ class Question(msgspec.Struct, frozen=True):
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class Surveyor:
+class ActivityCollector:
     """One node's."""
 
     def __init__(self, node: NodeRole, sessions: Sessions) -> None:
@@ -48,9 +48,9 @@ class Surveyor:
         self._sessions = sessions
         sessions.peers = self
 
-    async def survey(self) -> Survey:
+    async def survey(self) -> ClusterActivity:
         """Of all nodes."""
-        parts = await self._ask_all(Survey)
+        parts = await self._ask_all(ClusterActivity)
         whole = self._own()
         for part in parts:
             whole.sessions += part.sessions
@@ -86,10 +86,10 @@ class Surveyor:
             return _encode(self._own())
         return _encode(self._sessions.signal_here(question.process_id, terminate=question.terminate))
 
-    def _own(self) -> Survey:
+    def _own(self) -> ClusterActivity:
         holders = [replica.leaseholder for replica in self._node.store.leaders()]
         locks = [lock for holder in holders if holder is not None for lock in _locks_of(holder.locks)]
-        return Survey(self._sessions.states(), locks)
+        return ClusterActivity(self._sessions.states(), locks)
 
     def on_time(self) -> None:
         """Called about once a second."""

@@ -56,7 +56,7 @@ from txndb.errors import (
 from txndb.ids import NodeId, Timestamp, make_timestamp, physical_us
 from txndb.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import ANY_TIME_MAX, Age, CatalogLease, DirectLeases
-from txndb.sql.catalog.readset import Use, is_list
+from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.sql.catalog.snapshot import Catalog, touched
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, raise_version
 from txndb.txn.api import Lock, ReadView, Txn
@@ -117,7 +117,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, tag=3):
     age_ts: Timestamp
     age_id: bytes
     incarnation: int
-    uses: list[Use]
+    uses: list[LookupKey]
     last: bool
 
 
@@ -148,7 +148,7 @@ class HeldLease:
         self.used_us = 0
         self.users: dict[UserLease, None] = {}
         """The read-write transactions that use it; snapshots are not counted, their timestamps are (D4)."""
-        self.ended: dict[Use, Timestamp] = {}
+        self.ended: dict[LookupKey, Timestamp] = {}
         """What DDL changes, or has changed, and the last timestamp at which it may be used: `ANY_TIME_MAX` while a DDL
         waits for the last users, and there may be no new ones (D9)."""
 
@@ -164,7 +164,7 @@ class UserLease(CatalogLease):
         self.leases = leases
         self.held = held
         self.age = age
-        self.earlier: tuple[tuple[set[Use], set[Use]], ...] = ()
+        self.earlier: tuple[tuple[set[LookupKey], set[LookupKey]], ...] = ()
         """For each version before: what is looked up there, maybe still, and what has changed since."""
 
     @property
@@ -176,11 +176,11 @@ class UserLease(CatalogLease):
         ends = [end for use, end in held.ended.items() if self.uses((use,))]
         return min(held.not_after, min(ends, default=ANY_TIME_MAX))
 
-    def uses(self, touched: Collection[Use]) -> bool:
+    def uses(self, touched: Collection[LookupKey]) -> bool:
         """Whether its user uses any of these."""
         return super().uses(touched) or any(not noted.isdisjoint(touched) for noted, _ in self.earlier)
 
-    def may_use(self, uses: frozenset[Use]) -> bool:
+    def may_use(self, uses: frozenset[LookupKey]) -> bool:
         """Whether a statement may begin to use these: DDL that waits for users gets no new ones. What a snapshot saw is
         of before the DDL, as long as nobody has said that it can commit."""
         ended = self.held.ended
@@ -209,7 +209,7 @@ class UserLease(CatalogLease):
         if at > self.leases.used_ts:
             self.leases.used_ts = at
 
-    def move(self, held: HeldLease, changed: frozenset[Use]) -> None:
+    def move(self, held: HeldLease, changed: frozenset[LookupKey]) -> None:
         """Use a later version, in which this is changed and nothing that is used."""
         self.earlier += ((self.noted, set()),)
         for _, since in self.earlier:
@@ -245,7 +245,7 @@ class NodeLeases:
         self._superseded: WeakKeyDictionary[HeldLease, dict[UserLease, None]] = WeakKeyDictionary()
         """Leases of earlier versions that have not run out: snapshots may use what has not changed since (D9). None
         gets a new share, so each is forgotten with its last one. The values keep those of read-write transactions."""
-        self._changing: dict[Use, tuple[int, Timestamp]] = {}
+        self._changing: dict[LookupKey, tuple[int, Timestamp]] = {}
         """What DDL changes: up to which number leases end for it, also one that is still being taken (D5), and when."""
         self._leaving: list[HeldLease] = []
         """Leases asked back that still have users, or snapshots that could still fix their timestamp."""
@@ -577,7 +577,7 @@ class NodeLeases:
         return used_ts
 
     async def _unused(
-        self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[Use] | None
+        self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[LookupKey] | None
     ) -> Timestamp:
         """Wait until nobody uses these (None: anything) under a lease up to `number`; the highest timestamp of those
         who did (D4)."""
@@ -593,7 +593,7 @@ class NodeLeases:
         return max(clock.latest(), clock.now(), self.used_ts)
 
     async def _end_uses(
-        self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[Use]
+        self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[LookupKey]
     ) -> Timestamp:
         """The last step of a DDL, which has the version row: from here on nobody begins to use what it changes, and
         when the last user is gone nobody may at any later timestamp. Everything else goes on as it was (D9)."""
@@ -611,7 +611,7 @@ class NodeLeases:
             self._start_acquiring(None)  # it waits for the DDL, and brings the version of after it
         return used_ts
 
-    def _end_for(self, number: int, uses: frozenset[Use], at: Timestamp) -> None:
+    def _end_for(self, number: int, uses: frozenset[LookupKey], at: Timestamp) -> None:
         for lease in self._leases(number):
             for use in uses:
                 lease.ended[use] = min(lease.ended.get(use, ANY_TIME_MAX), at)
@@ -621,7 +621,7 @@ class NodeLeases:
         held = [] if self._held is None else [self._held]
         return [lease for lease in (*held, *self._leaving, *self._superseded) if lease.number <= number]
 
-    def _has_older(self, uses: frozenset[Use], age: Age, ddl: Transaction | None) -> bool:
+    def _has_older(self, uses: frozenset[LookupKey], age: Age, ddl: Transaction | None) -> bool:
         """Whether an older transaction uses some of it: the DDL would have to wait. Lists do not count: who read one
         loses to whoever changes it (D9)."""
         listed = frozenset(use for use in uses if not is_list(use))
@@ -672,7 +672,7 @@ class NodeLeases:
             node.body.event(f"the catalogue lease runs out by itself: {error.message}")
 
     def _is_blocked(
-        self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[Use] | None = None
+        self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[LookupKey] | None = None
     ) -> bool:
         """Whether a user of these (None: of anything) is left that must be waited for; others are wounded."""
         loses: dict[Age, bool] = {}
@@ -782,7 +782,7 @@ class NodeLeases:
             raise txn.dead("the catalogue changed before its own change of it")
 
     async def _wait_for_older(
-        self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[Use], since_us: int
+        self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[LookupKey], since_us: int
     ) -> bool:
         """Until no older transaction there uses any of it, or the lease has run out. Whether there was one."""
         node = self._node
@@ -808,7 +808,7 @@ class NodeLeases:
         return waited
 
     async def _ask_for_older(
-        self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[Use]
+        self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[LookupKey]
     ) -> bool | None:
         """Whether an older transaction there uses any of it; None: no answer."""
         request, answer = self._expect(holder)
@@ -829,7 +829,7 @@ class NodeLeases:
         return request, answer
 
     def _change(
-        self, request: int, txn: Transaction, row: LeaseRow, uses: frozenset[Use], *, last: bool
+        self, request: int, txn: Transaction, row: LeaseRow, uses: frozenset[LookupKey], *, last: bool
     ) -> bytes:
         age_ts, age_id = txn.age
         return _encode(
@@ -837,7 +837,7 @@ class NodeLeases:
         )
 
     async def _ask(
-        self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[Use] | None
+        self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[LookupKey] | None
     ) -> Timestamp:
         """What the DDL's commit must exceed for one lease: its `used_ts` if returned, else its expiry (D4)."""
         node = self._node

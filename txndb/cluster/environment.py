@@ -1,7 +1,7 @@
 """What a body gives the brain: time, chance, disk and network. `server` gives real ones, `sim` simulated ones.
 
 The brain runs on asyncio (futures, tasks, timeouts); the event loop is what a body swaps. Everything below reaches the
-outside only through a `Body`, so one seed replays one run: one brain, two bodies.
+outside only through a `Environment`, so one seed replays one run: one brain, two bodies.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class IoExecutor(Protocol):
         """Run `call` in the worker; the result (or its exception) arrives on the loop."""
 
 
-class Body(Protocol):
+class Environment(Protocol):
     """Everything a node is given."""
 
     time: TimeSource

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from txndb.cluster.replicas.quiescence import Slumber
+from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import TABLES
 from txndb.ids import NodeId
@@ -80,7 +80,7 @@ class Health:
 
     async def watch(self) -> None:
         """For as long as the node runs."""
-        slumber, present = Slumber(), set[NodeId]()
+        slumber, present = ScanBackoff(), set[NodeId]()
         while True:
             await asyncio.sleep(LOOK_S)
             earlier, present = present, self.present()

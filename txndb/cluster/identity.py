@@ -13,7 +13,7 @@ from txndb.errors import CorruptionError, StoreError
 from txndb.ids import NodeId
 from txndb.storage.engine import Engine, WriteBatch
 
-SPOKEN: Final = 4
+BINARY_VERSION: Final = 4
 """The newest cluster version that this program understands: raised with each change of what members write or send."""
 
 IDENTITY_KEY = store_key(b"identity")
@@ -70,7 +70,7 @@ _decode_identity = msgspec.msgpack.Decoder(Identity).decode
 _decode_members = msgspec.msgpack.Decoder(list[Member]).decode
 
 
-def load_identity(engine: Engine, spoken: int = SPOKEN) -> Identity | None:
+def load_identity(engine: Engine, spoken: int = BINARY_VERSION) -> Identity | None:
     """The store's identity; None for a new store. Raises `StoreError` where it has promised a version that is not
     spoken."""
     value = engine.get(IDENTITY_KEY)

@@ -25,10 +25,10 @@ from txndb.clock import Clock
 from txndb.cluster import activity, tracer
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import BOUND_MAX_US, ClockBound
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import NearbyReads
 from txndb.cluster.health import Health
-from txndb.cluster.housekeeping.background import Upkeep
+from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.members import claim, host_clock, joining, version
 from txndb.cluster.members.claim import must_be_alone
@@ -89,7 +89,7 @@ _STATE_IS_WRONG = (InternalError, StoreError, CorruptionError)
 class Node:
     """One member of the cluster (also the `Gateway`, `KvClient`, `StoreNode` and `MembershipNode` of its parts)."""
 
-    def __init__(self, body: Body, options: NodeOptions) -> None:
+    def __init__(self, body: Environment, options: NodeOptions) -> None:
         self.body = body
         self.options = options
         self.limits = options.limits
@@ -117,7 +117,7 @@ class Node:
         self.nearby = NearbyReads(self)
         self.sql = SqlNode(self, self.placement, self.nearby)
         self.compile_program: ProgramCompiler = self.sql.compile_program
-        self.upkeep = Upkeep(self, self.placement)
+        self.upkeep = BackgroundTasks(self, self.placement)
         self.growth = self.upkeep.growth
         self.health = Health(self, self.upkeep.heard_us)
         self._store: Store | None = None
@@ -144,7 +144,7 @@ class Node:
     # -- life ----------------------------------------------------------------------------------------------
 
     @classmethod
-    async def open(cls, body: Body, options: NodeOptions | None = None) -> Node:
+    async def open(cls, body: Environment, options: NodeOptions | None = None) -> Node:
         """Recover a node from what its body holds; it serves only after `start`.
 
         Raises `CorruptionError` or `StoreError` when what is on disk cannot be served.

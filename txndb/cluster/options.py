@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from txndb.cluster.identity import SPOKEN
+from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.policy import Policy
 from txndb.limits import (
     APPEND_BYTES_MAX,
@@ -50,7 +50,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     locality: dict[str, str] = {}
     host_id: str = ""
     error_bound_us: int = 0
-    speaks: int = SPOKEN
+    speaks: int = BINARY_VERSION
     """The newest cluster version to understand: less than the program does only to stand for an older one."""
     gc_every_us: int = GC_EVERY_US
     outcome_ttl_us: int = OUTCOME_TTL_US

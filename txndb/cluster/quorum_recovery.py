@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.cluster.identity import load_identity, load_members
 from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_policy
 from txndb.cluster.policy import Policy, Stage
@@ -50,11 +50,11 @@ class Finding(NamedTuple):
     """Why it is not recovered here; empty if it is."""
 
 
-class Salvage:
+class QuorumRecovery:
     """Of one store. `chosen`: only these ranges, even where another node should have them. All of it blocks."""
 
     def __init__(
-        self, body: Body, engine: Engine, lost: Collection[NodeId], chosen: Collection[int] = ()
+        self, body: Environment, engine: Engine, lost: Collection[NodeId], chosen: Collection[int] = ()
     ) -> None:
         identity = load_identity(engine)
         if identity is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from txndb.cluster.activity import Surveyor
+from txndb.cluster.activity import ActivityCollector
 from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.follower_reads import NearbyReads
 from txndb.cluster.notifier import Notifier
@@ -70,7 +70,7 @@ class SqlNode:
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
         self.services.statements.log = node.body.event
-        self.surveyor = Surveyor(node, self.services.sessions)
+        self.surveyor = ActivityCollector(node, self.services.sessions)
 
     async def start(self) -> None:
         """Write the first rows of a cluster that has none: a new one, or one whose first start was cut short.

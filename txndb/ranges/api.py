@@ -236,7 +236,7 @@ class Bound(msgspec.Struct, frozen=True, array_like=True, tag=19):
     candidate: Timestamp
 
 
-class Loosen(msgspec.Struct, frozen=True, array_like=True, tag=20):
+class DowngradeLocks(msgspec.Struct, frozen=True, array_like=True, tag=20):
     """Downgrade the exclusive locks on `shared`, and release the locks on `freed`. `number` rises with each request of
     an attempt, so that a late copy does nothing. Since cluster version 3."""
 
@@ -295,7 +295,7 @@ Request = (
     | LockSpan
     | Ingest
     | Bound
-    | Loosen
+    | DowngradeLocks
     | SetBorder
     | Freeze
     | Merge

@@ -33,7 +33,7 @@ def replica_key(range_id: RangeId) -> bytes:
 
 
 def absence_key(range_id: RangeId) -> bytes:
-    """Why this store has no state of a replica that its Raft log knows (`state.Absence`)."""
+    """Why this store has no state of a replica that its Raft log knows (`state.UninitializedMarker`)."""
     return range_key(range_id, b"x")
 
 

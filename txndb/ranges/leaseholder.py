@@ -182,7 +182,7 @@ class Leaseholder:
             api.LockSpan: self._on_lock_span,
             api.Ingest: self._on_ingest,
             api.Bound: self._on_bound,
-            api.Loosen: self._on_loosen,
+            api.DowngradeLocks: self._on_loosen,
             api.SetBorder: self._on_set_border,
             api.Freeze: self._on_freeze,
             api.Merge: self._on_merge,
@@ -1086,7 +1086,7 @@ class Leaseholder:
                 self._end_entry(entry)
         return api.Ok()
 
-    def _on_loosen(self, request: api.Loosen, handle: Handle) -> api.Response | None:
+    def _on_loosen(self, request: api.DowngradeLocks, handle: Handle) -> api.Response | None:
         """Never "moved": its number must count here. What a split took away stays locked."""
         entry = self.locks.find(request.txn.attempt, request.token)
         if entry is not None:

@@ -32,7 +32,7 @@ from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import InternalError, LimitError
 from txndb.ids import RangeId, Timestamp, Token
 from txndb.limits import GET_KEYS_MAX, LOCK_WAITERS_MAX
-from txndb.ranges.api import Loosen, TxnMeta
+from txndb.ranges.api import DowngradeLocks, TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.spans import HeldSpans
 
@@ -110,7 +110,8 @@ class LockEntry:
         """When the gateway was last known to hold this attempt (monotonic)."""
         self.patient = False
         self.loosened: int | None = None
-        """The number of its last `Loosen`. None in an entry that was handed over: it loosens nothing any more."""
+        """The number of its last `DowngradeLocks`. None in an entry that was handed over: it loosens nothing any
+        more."""
 
     def may_wound(self, holder: LockEntry) -> bool:
         """Whether a holder in its way has to go (K3, C3)."""
@@ -408,7 +409,7 @@ class LockTable:
         entry.spans.cut_below(end)
         self._spans_shrank(entry)
 
-    def loosen(self, entry: LockEntry, request: Loosen) -> None:
+    def loosen(self, entry: LockEntry, request: DowngradeLocks) -> None:
         """Downgrade or release some of an entry's locks, and grant the waiters that can go on."""
         if entry.state is not EntryState.ACTIVE or entry.loosened is None or request.number <= entry.loosened:
             return

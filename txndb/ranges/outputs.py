@@ -72,7 +72,7 @@ class Redescribed(NamedTuple):
     descriptor: RangeDescriptor
 
 
-class Born(NamedTuple):
+class SplitApplied(NamedTuple):
     """A split applied: the right half's state is in the engine, its replica is to be created (P5)."""
 
     right: RangeDescriptor
@@ -85,17 +85,17 @@ class Collected(NamedTuple):
     effect: Effect
 
 
-class Swallowed(NamedTuple):
+class MergeApplied(NamedTuple):
     """A merge applied: the right range's replica ends at once."""
 
     right: RangeDescriptor
 
 
-class Stranded(NamedTuple):
+class NeedsSnapshot(NamedTuple):
     """The state cannot follow the log: a snapshot must take its place."""
 
 
-class ToSum(NamedTuple):
+class ComputeChecksum(NamedTuple):
     """Compute the checksum of `effect.pairs`."""
 
     effect: Effect
@@ -108,10 +108,10 @@ Output = (
     | RaftReady
     | Serves
     | Redescribed
-    | Born
+    | SplitApplied
     | Collected
-    | Swallowed
-    | Stranded
-    | ToSum
+    | MergeApplied
+    | NeedsSnapshot
+    | ComputeChecksum
 )
 Outbox = list[Output]

@@ -31,7 +31,7 @@ class Page(msgspec.Struct, eq=False):
     end: bytes
     newest: Timestamp
     rows: bytes
-    home: KeptPages
+    home: PageCache
     shelf: Shelf
 
     @property
@@ -66,7 +66,7 @@ class Shelf:
         self.bytes -= page.size
 
 
-class KeptPages:
+class PageCache:
     """Those of one range."""
 
     def __init__(self) -> None:

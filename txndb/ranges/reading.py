@@ -20,7 +20,7 @@ from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
 DEAD_PAIRS_MIN: Final = 256
 """A scan that looked at so many pairs notes where it found deleted rows only."""
 
-Matcher = Callable[[bytes], bool] | mvcc.Digester
+Matcher = Callable[[bytes], bool] | mvcc.ScanReducer
 
 
 class Reader:
@@ -86,7 +86,7 @@ class Reader:
         matches = self._compile(request.program) if request.program else None
         monotonic_us = self.clock.source.monotonic_us
         over_us = monotonic_us() + SCAN_PAGE_US_MAX
-        if isinstance(matches, mvcc.Digester):
+        if isinstance(matches, mvcc.ScanReducer):
             return self._digest(matches, start, request.end, at, over_us)
         predicate = None if matches is None else (lambda _, value: matches(value))
         limit = min(request.limit or SCAN_PAGE_ROWS_MAX, SCAN_PAGE_ROWS_MAX)
@@ -103,7 +103,7 @@ class Reader:
         )
 
     def _digest(
-        self, digester: mvcc.Digester, start: bytes, end: bytes, at: Timestamp, over_us: int
+        self, digester: mvcc.ScanReducer, start: bytes, end: bytes, at: Timestamp, over_us: int
     ) -> mvcc.ScanPage:
         """One pair in place of the rows: an empty key, and what the digester makes of them. Pages that were kept are
         not walked again; what is walked is kept if it is the present."""

@@ -39,15 +39,15 @@ from txndb.ranges.descriptor import make_replica_id, node_of
 from txndb.ranges.handover import decode_handover
 from txndb.ranges.leaseholder import Handle, Handover, Leaseholder, Matcher
 from txndb.ranges.outputs import (
-    Born,
     Collected,
+    ComputeChecksum,
+    MergeApplied,
+    NeedsSnapshot,
     Outbox,
     RaftReady,
     Redescribed,
     Serves,
-    Stranded,
-    Swallowed,
-    ToSum,
+    SplitApplied,
 )
 from txndb.ranges.pages import Shelf
 from txndb.ranges.reading import Reader
@@ -264,14 +264,14 @@ class Replica:
         leaseholder = self.leaseholder
         for effect in effects:
             if effect.verdict is Verdict.NO_NEIGHBOUR:
-                self.out.append(Stranded())
+                self.out.append(NeedsSnapshot())
                 return
             if effect.right is not None:
                 self._on_split(leaseholder, effect)
             elif effect.pairs is not None:
-                self.out.append(ToSum(effect))
+                self.out.append(ComputeChecksum(effect))
             elif type(effect.command) is MergeCommand and effect.verdict is Verdict.APPLIED:
-                self.out.append(Swallowed(effect.command.right))
+                self.out.append(MergeApplied(effect.command.right))
             if leaseholder is not None:
                 leaseholder.on_applied(effect)
                 if isinstance(effect.command, GcCommand | OutcomeGcCommand):
@@ -300,7 +300,7 @@ class Replica:
         handover = None
         if leaseholder is not None and leaseholder.serving:
             handover = leaseholder.on_split_applied(right, RAFT_INITIAL_TERM + 1)
-        self.out.append(Born(right, handover))
+        self.out.append(SplitApplied(right, handover))
 
     # -- administration ------------------------------------------------------------------------------------
 

@@ -51,7 +51,7 @@ from txndb.ranges.command import (
 )
 from txndb.ranges.deadspans import DeadSpans
 from txndb.ranges.descriptor import FIRST_NEIGHBOUR, RangeDescriptor
-from txndb.ranges.pages import KeptPages
+from txndb.ranges.pages import PageCache
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 
@@ -173,7 +173,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True, gc=False):
     freeze: FreezeCommand | None = None
 
 
-class Absence(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class UninitializedMarker(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Stands in the engine in place of a replica's state. Since cluster version 3."""
 
     replica_id: ReplicaId
@@ -252,7 +252,7 @@ class RangeState:
         self.prepares: dict[bytes, Prepared] = {}
         self.dead = DeadSpans()
         """Where only deleted rows are, as far as a scan has found out."""
-        self.pages = KeptPages()
+        self.pages = PageCache()
         self.weight_bytes = 0
         """The size of all pairs, when somebody last looked."""
         self.unweighed_bytes = 0
@@ -659,7 +659,7 @@ class RangeState:
         self.dead.on_writes(right.start, right.end)
         self.pages.on_writes(right.start, right.end)
         self.unweighed_bytes = 0
-        put_absence(batch, right.range_id, Absence(other.replica_id, swallowed=True))
+        put_absence(batch, right.range_id, UninitializedMarker(other.replica_id, swallowed=True))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, read_ts=other.freeze.read_ts)
 
     def _on_close(self, batch: WriteBatch, entry: Entry, command: CloseCommand) -> Effect:
@@ -779,17 +779,17 @@ def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
         batch.delete(key)
 
 
-def put_absence(batch: WriteBatch, range_id: RangeId, absence: Absence) -> None:
+def put_absence(batch: WriteBatch, range_id: RangeId, absence: UninitializedMarker) -> None:
     """From this batch on the engine has no state of a replica, and says so."""
     for key in keys.state_keys(range_id):
         batch.delete(key)
     batch.put(keys.absence_key(range_id), _encode(absence))
 
 
-def read_absence(engine: Engine, range_id: RangeId) -> Absence | None:
+def read_absence(engine: Engine, range_id: RangeId) -> UninitializedMarker | None:
     """What `put_absence` wrote."""
     value = engine.get(keys.absence_key(range_id))
-    return None if value is None else msgspec.msgpack.decode(value, type=Absence)
+    return None if value is None else msgspec.msgpack.decode(value, type=UninitializedMarker)
 
 
 def read_settings(data: bytes) -> Settings:

@@ -26,7 +26,7 @@ from txndb.cluster.environment import Receiver
 from txndb.errors import ShutdownError, UnavailableError
 from txndb.ids import NodeId
 from txndb.server.disk.datadir import DataDir
-from txndb.server.environment import ServerBody, exception_handler
+from txndb.server.environment import RealEnvironment, exception_handler
 from txndb.server.main import new_event_loop
 from txndb.server.timesource import make_time_source
 
@@ -134,7 +134,7 @@ class Embedded:
         async with contextlib.AsyncExitStack() as stack:
             if data is not None:
                 stack.callback(data.close)
-            body = ServerBody(data, make_time_source("auto"), NoPeers(), self._event, self._on_fatal)
+            body = RealEnvironment(data, make_time_source("auto"), NoPeers(), self._event, self._on_fatal)
             stack.push_async_callback(body.close)
             node = await self._open_node(body)
             stack.push_async_callback(self._close_connections)
@@ -152,7 +152,7 @@ class Embedded:
         if self._pg is not None:
             await self._pg.close()
 
-    async def _open_node(self, body: ServerBody) -> Node:
+    async def _open_node(self, body: RealEnvironment) -> Node:
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions
 

@@ -74,7 +74,7 @@ def exception_handler(
     return handle
 
 
-class Chance:
+class SystemRandom:
     """The operating system's chance."""
 
     def __init__(self) -> None:
@@ -84,7 +84,7 @@ class Chance:
         return self._random.randrange(stop)
 
 
-class ServerBody:
+class RealEnvironment:
     """Everything a real node is given. `data` None: all of it in memory."""
 
     def __init__(
@@ -105,7 +105,7 @@ class ServerBody:
         self.log_io: IoExecutor = self._workers[0]
         self.engine_io: IoExecutor = self._workers[1]
         self._scratch_io: ThreadIo | None = None
-        self.rand: Rand = Chance()
+        self.rand: Rand = SystemRandom()
         self._data = data
         self._event = event
         self._fatal = fatal

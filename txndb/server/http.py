@@ -33,7 +33,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from txndb.console.markup import asset
 from txndb.console.pages import PAGES, Console, path_of
 from txndb.limits import HTTP_CONNECTIONS_MAX
-from txndb.server.access.authenticator import Gate
+from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.web import WebLogin
 from txndb.server.config import is_loopback
@@ -179,7 +179,9 @@ class _Connection(H11Protocol):
             oldest.transport.abort()
 
 
-def _encrypt(gate: Gate, certificates: Callable[[], Certificates], transport: asyncio.Transport) -> TlsLayer:
+def _encrypt(
+    gate: Authenticator, certificates: Callable[[], Certificates], transport: asyncio.Transport
+) -> TlsLayer:
     return TlsLayer(
         transport, Tunnel(certificates().http), partial(gate.tls_failed, "http", host_of(transport))
     )
@@ -199,7 +201,7 @@ class HttpServer:
     def __init__(
         self,
         source: HttpSource,
-        gate: Gate | None = None,
+        gate: Authenticator | None = None,
         certificates: Callable[[], Certificates] | None = None,
     ) -> None:
         self._source = source

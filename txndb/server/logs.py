@@ -35,7 +35,7 @@ class LineFormatter(logging.Formatter):
         return "\n".join(re.sub(r"^(?=\d)", "  ", one_line(line)) for line in lines)
 
 
-class Seldom:
+class RateLimitedLog:
     """For what happens again and again, and is worth a line a minute."""
 
     def __init__(self) -> None:

@@ -38,7 +38,7 @@ from txndb.errors import StoreError, TxndbError
 from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, lasting_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
-from txndb.server.environment import LAST_LINES, ServerBody, end_process, exception_handler, stderr_event
+from txndb.server.environment import LAST_LINES, RealEnvironment, end_process, exception_handler, stderr_event
 from txndb.server.heap import give_back
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
@@ -46,7 +46,7 @@ from txndb.server.timesource import host_id, make_time_source
 
 if TYPE_CHECKING:
     from txndb.cluster.node import Node
-    from txndb.server.access.authenticator import Gate
+    from txndb.server.access.authenticator import Authenticator
     from txndb.server.access.setup import Access
     from txndb.server.http import HttpServer
     from txndb.server.pg.listener import PgServer
@@ -98,7 +98,7 @@ class NodeProcess:
         self._limits = config.limits
         self._data: DataDir | None = None
         self._transport: ServerTransport | None = None
-        self._body: ServerBody | None = None
+        self._body: RealEnvironment | None = None
         self._node: Node | None = None
         self._pg: PgServer | None = None
         self._http: HttpServer | None = None
@@ -136,7 +136,7 @@ class NodeProcess:
         for name in ("sql", "http"):
             await self._bind(name, listeners[name], look)  # before anything is founded or joined
         rpc = await self._bind("rpc", rpc_at, transport.listen)
-        self._body = body = ServerBody(self._data, source, transport, cache_bytes=config.cache_bytes)
+        self._body = body = RealEnvironment(self._data, source, transport, cache_bytes=config.cache_bytes)
         body.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(body)
         await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
@@ -186,8 +186,8 @@ class NodeProcess:
             self._data.close()
         self._pg = self._node = self._http = self._transport = self._body = self._data = None
 
-    async def _open_node(self, body: ServerBody) -> Node:
-        from txndb.cluster.identity import SPOKEN
+    async def _open_node(self, body: RealEnvironment) -> Node:
+        from txndb.cluster.identity import BINARY_VERSION
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions
 
@@ -197,11 +197,11 @@ class NodeProcess:
             host_id=host_id(),
             limits=self._limits,
             settings=dict(config.settings),
-            speaks=min(config.hold_version or SPOKEN, SPOKEN),
+            speaks=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
         )
         return await Node.open(body, options)
 
-    async def _start_sql(self, node: Node, listener: Listener, access: Access, gate: Gate) -> str:
+    async def _start_sql(self, node: Node, listener: Listener, access: Access, gate: Authenticator) -> str:
         from txndb.server.pg.listener import PgServer
 
         self._pg = PgServer(
@@ -213,7 +213,7 @@ class NodeProcess:
         )
         return await self._bind("sql", listener, self._pg.start)
 
-    async def _start_http(self, node: Node, listener: Listener, access: Access, gate: Gate) -> str:
+    async def _start_http(self, node: Node, listener: Listener, access: Access, gate: Authenticator) -> str:
         from txndb.console.pages import Console
         from txndb.server.http import HttpServer, HttpSource
 

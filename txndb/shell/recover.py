@@ -17,7 +17,7 @@ from txndb.ids import NodeId, physical_us
 from txndb.server.cli import fail
 
 if TYPE_CHECKING:
-    from txndb.cluster.quorum_recovery import Salvage
+    from txndb.cluster.quorum_recovery import QuorumRecovery
     from txndb.ranges.descriptor import RangeDescriptor
 
 _WARNING: Final = """\
@@ -65,20 +65,20 @@ def recover(data: Path, lost: list[int], chosen: list[int], yes: bool) -> None:
 
 
 async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> None:
-    from txndb.cluster.quorum_recovery import Salvage
+    from txndb.cluster.quorum_recovery import QuorumRecovery
     from txndb.server.disk.datadir import DataDir
     from txndb.server.embedded import NoPeers
-    from txndb.server.environment import ServerBody
+    from txndb.server.environment import RealEnvironment
     from txndb.server.timesource import make_time_source
 
     if not (path / "engine").is_dir():
         raise StoreError(f"{path} holds no node's data")
     with closing(DataDir.open(path)) as data:
-        body = ServerBody(data, make_time_source("auto"), NoPeers())
+        body = RealEnvironment(data, make_time_source("auto"), NoPeers())
         try:
             with (
                 closing(body.open_engine()) as engine,
-                closing(Salvage(body, engine, lost, chosen)) as salvage,
+                closing(QuorumRecovery(body, engine, lost, chosen)) as salvage,
             ):
                 if not _tell(salvage):
                     click.echo(f"Node {salvage.node} has nothing to recover.")
@@ -91,7 +91,7 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
             await body.close()
 
 
-def _tell(salvage: Salvage) -> bool:
+def _tell(salvage: QuorumRecovery) -> bool:
     """Whether there is anything to do."""
     from txndb.sql.catalog.store import NEXT_ID_KEY
 

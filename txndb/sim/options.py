@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.cluster.identity import SPOKEN
+from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Settings
 from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
@@ -177,7 +177,7 @@ class WorldOptions(msgspec.Struct, frozen=True):
     churn_kinds: tuple[str, ...] = ()
     churn_every_us: int = 500_000
     settings: Settings = Settings()
-    first_version: int = SPOKEN
+    first_version: int = BINARY_VERSION
     """The cluster version that all nodes speak at first. The operator's `upgrade` replaces their programs."""
 
     @property
@@ -277,7 +277,7 @@ def _with_versions(options: WorldOptions) -> WorldOptions:
     )
     return msgspec.structs.replace(
         options,
-        first_version=rng.randrange(1 if is_basic else 3, SPOKEN),
+        first_version=rng.randrange(1 if is_basic else 3, BINARY_VERSION),
         database_kinds=(*options.database_kinds, "upgrade"),
     )
 

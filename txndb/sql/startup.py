@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from txndb.errors import TxndbError, sql_error
-from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import CONNECT
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc
 from txndb.sql.catalog.readset import named
@@ -34,7 +34,7 @@ async def open_session(
     found = catalog.database(database)
     if found is None:
         raise sql_error("3D000", f'database "{database}" does not exist')
-    _must_admit(services, Authority(catalog, found.id, role.id), role, found)
+    _must_admit(services, AclChecker(catalog, found.id, role.id), role, found)
     info = SessionInfo(
         user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
     )
@@ -55,7 +55,7 @@ async def open_session(
     return session
 
 
-def _must_admit(services: SqlServices, may: Authority, role: RoleDesc, database: DatabaseDesc) -> None:
+def _must_admit(services: SqlServices, may: AclChecker, role: RoleDesc, database: DatabaseDesc) -> None:
     if not may.has(database, CONNECT):
         detail = "User does not have CONNECT privilege."
         raise sql_error("42501", f'permission denied for database "{database.name}"', detail=detail)

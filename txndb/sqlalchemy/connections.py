@@ -14,7 +14,7 @@ from sqlalchemy.util import await_
 from txndb import aio
 from txndb.client import Connection, Cursor
 from txndb.client.placeholders import Parameters
-from txndb.client.protocol_session import Dialogue
+from txndb.client.protocol_session import ProtocolSession
 from txndb.client.results import Row
 from txndb.client.waiting import BLOCKING, Steps, finish
 
@@ -77,7 +77,7 @@ class StreamingCursor(PooledCursor):
 class PooledConnection(Connection):
     """Knows in which modes its transactions begin."""
 
-    def __init__(self, dialogue: Dialogue) -> None:
+    def __init__(self, dialogue: ProtocolSession) -> None:
         super().__init__(dialogue)
         # Programs prepare a session when the pool makes it (SET search_path …), so the pool must see each new one.
         dialogue.reconnects = False
@@ -115,7 +115,7 @@ class PooledConnection(Connection):
 class AwaitingConnection(PooledConnection, AdaptedConnection):
     """Awaits where the other one blocks; its `driver_connection` is a `txndb.aio.Connection`."""
 
-    def __init__(self, dialogue: Dialogue) -> None:
+    def __init__(self, dialogue: ProtocolSession) -> None:
         super().__init__(dialogue)
         self._connection: Any = aio.Connection(dialogue)
 

@@ -17,7 +17,7 @@ from sqlalchemy.util import await_
 import txndb
 from txndb.aio.waiting import Suspending
 from txndb.client.dial import Dialer, dialer_for
-from txndb.client.protocol_session import Dialogue, read_arguments
+from txndb.client.protocol_session import ProtocolSession, read_arguments
 from txndb.client.target import Target
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.sqlalchemy.columntypes import COLUMN_TYPES
@@ -97,10 +97,10 @@ class TxndbDialect(PGDialect):
     def connect(self, *_: Any, **arguments: Any) -> Any:
         return PooledConnection(finish(self._open(BLOCKING, arguments)))
 
-    async def _open(self, waiter: Waiter, arguments: dict[str, Any]) -> Dialogue:
+    async def _open(self, waiter: Waiter, arguments: dict[str, Any]) -> ProtocolSession:
         target, manner = read_arguments(**arguments)
         dialer = await waiter.call(lambda: self._nodes.dialer_for(target), lambda unused: unused.close())
-        dialogue = await Dialogue.open(dialer, waiter, manner)
+        dialogue = await ProtocolSession.open(dialer, waiter, manner)
         if (deserialize := self._json_deserializer) is not None:
             for oid in _JSON_OIDS:
                 dialogue.loaders.register(oid, lambda raw: deserialize(raw.decode()))

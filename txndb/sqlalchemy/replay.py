@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.exc import ArgumentError, DBAPIError
 
-from txndb.client.retry import ATTEMPTS_MAX, Replays
+from txndb.client.retry import ATTEMPTS_MAX, RetryPolicy
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine, async_sessionmaker
@@ -30,7 +30,7 @@ def run_transaction(
 
     `fn` gets a connection of an engine, or a session of a sessionmaker, and must not commit.
     """
-    replays = Replays(attempts)
+    replays = RetryPolicy(attempts)
 
     def attempt(connection: Connection) -> T:
         if callable(source):
@@ -59,7 +59,7 @@ async def run_transaction_async(
     attempts: int = ATTEMPTS_MAX,
 ) -> T:
     """`run_transaction` for asyncio."""
-    replays = Replays(attempts)
+    replays = RetryPolicy(attempts)
 
     async def attempt(connection: Any) -> T:
         if callable(source):

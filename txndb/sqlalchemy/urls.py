@@ -11,9 +11,9 @@ from urllib.parse import urlencode
 
 from sqlalchemy.engine import URL
 
-from txndb.client.tls_options import Protection
+from txndb.client.tls_options import TlsOptions
 
-_OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", *Protection.__struct_fields__)
+_OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", *TlsOptions.__struct_fields__)
 
 
 def arguments_of(url: URL) -> dict[str, Any]:

@@ -53,7 +53,7 @@ Take = Callable[[bytes], int]
 bytes the answer may have by now, at most."""
 
 
-class Digester(msgspec.Struct, frozen=True):
+class ScanReducer(msgspec.Struct, frozen=True):
     """Answers a scan by something made of the rows' values: `start` gives the two functions of one answer, the second
     of which makes it in the end. `rows_max`: so many rows are taken at once."""
 

@@ -30,7 +30,7 @@ from typing import Final, Self
 from txndb.client.connection import Connection
 from txndb.client.dial import APPLICATION_NAME
 from txndb.client.errors import OperationalError, lost
-from txndb.client.protocol_session import Dialogue, Manner
+from txndb.client.protocol_session import ConnectOptions, ProtocolSession
 from txndb.client.waiting import BLOCKING, Waiter, finish
 from txndb.client.wire import Wire
 from txndb.errors import TxndbError
@@ -120,7 +120,9 @@ class SimulatedCluster:
         order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
         dialer = _Dialer(self, order, user, database)
         settings = {"application_name": APPLICATION_NAME}
-        return Connection(finish(Dialogue.open(dialer, BLOCKING, Manner(paramstyle, autocommit, settings))))
+        return Connection(
+            finish(ProtocolSession.open(dialer, BLOCKING, ConnectOptions(paramstyle, autocommit, settings)))
+        )
 
     def wait(self, seconds: float) -> None:
         """Let virtual time pass."""

@@ -17,11 +17,11 @@ from typing import NamedTuple, Protocol
 from txndb.ids import Timestamp
 from txndb.limits import NodeLimits
 from txndb.storage.history import Period
-from txndb.storage.mvcc import Digester
+from txndb.storage.mvcc import ScanReducer
 
 KeyValue = tuple[bytes, bytes]
 Predicate = Callable[[bytes], bool]
-ProgramCompiler = Callable[[bytes], Predicate | Digester]
+ProgramCompiler = Callable[[bytes], Predicate | ScanReducer]
 """Compiles a scan's `program` bytes into a predicate over an encoded value, or into what answers a page of them by
 something else; caches inside."""
 
@@ -79,7 +79,7 @@ class ReadView(Protocol):
 
         A program that digests gives one pair a page, with an empty key; it has no `limit`, and goes forward."""
 
-    def may_digest(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Whether a program that digests may run over [start, end): all members must know such programs, and the own
         writes, which no leaseholder knows, must lie elsewhere."""
 

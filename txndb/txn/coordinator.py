@@ -39,7 +39,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, FREE_ONLY, SHARED, tie_of, with_their_ties
 from txndb.storage.history import Period
-from txndb.storage.mvcc import Digester
+from txndb.storage.mvcc import ScanReducer
 from txndb.txn import optimistic_scan
 from txndb.txn.api import Claim, KeyValue, Lock, LockMark, Validity
 from txndb.txn.commit import Commit
@@ -73,7 +73,7 @@ class Reads:
         self._gateway = gateway
         self._sender = gateway.sender
 
-    def may_digest(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Whether a program that digests may run there."""
         return self._gateway.version_in_use >= DIGESTS_VERSION
 
@@ -388,7 +388,9 @@ class Transaction(Reads):
                 self._unanswered[here[0][0]] = None
             for first in range(0, len(here), GET_KEYS_MAX):
                 self._requests += 1
-                request = api.Loosen(self.meta, self.token_for(descriptor), self._requests, [], [], [])
+                request = api.DowngradeLocks(
+                    self.meta, self.token_for(descriptor), self._requests, [], [], []
+                )
                 for start, end in here[first : first + GET_KEYS_MAX]:
                     if end is not None:
                         request.spans.append((start, end, mode))
@@ -469,9 +471,9 @@ class Transaction(Reads):
             if missing:
                 await self._lock_points(missing, Lock.EXCLUSIVE, None)
 
-    def glance(self, *, at_once: bool = False) -> Glance:
+    def glance(self, *, at_once: bool = False) -> UnlockedRead:
         """A view of the present without locks."""
-        made = Glance(self._gateway, self)
+        made = UnlockedRead(self._gateway, self)
         if at_once:
             self._must_live()
             self.follow(made._fix())
@@ -501,7 +503,7 @@ class Transaction(Reads):
     async def _claim_ties(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
         """FOR KEY SHARE. The rows stay unlocked, so it takes a second look to know that they are unchanged."""
         claims = await self.claim([tie_of(key) for key in keys], Lock.SHARED, since)
-        then = await Glance(self._gateway, self, since).get(keys)
+        then = await UnlockedRead(self._gateway, self, since).get(keys)
         now = await self.glance(at_once=True).get(keys)
         return [
             min(one, Claim.OWN if a == b else Claim.CHANGED)
@@ -773,9 +775,9 @@ class Transaction(Reads):
             if not await optimistic_scan.is_unchanged(self._sender, self.attempt, page, at):
                 raise self.dead("another transaction wrote a row that it would have chosen", page.start)
 
-    def may_digest(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Own writes are laid over rows, and there are none."""
-        return super().may_digest(start, end) and not self.buffered(start, end)
+        return super().can_push_down(start, end) and not self.buffered(start, end)
 
     def buffered(self, low: bytes, high: bytes) -> list[bytes]:
         """The buffered keys in [low, high), ascending."""
@@ -787,7 +789,7 @@ class Transaction(Reads):
     ) -> list[KeyValue]:
         """Overlay the write buffer on a page."""
         predicate = self._gateway.compile_program(program) if program else None
-        assert not isinstance(predicate, Digester)
+        assert not isinstance(predicate, ScanReducer)
         merged = dict(rows)
         for key in self.buffered(*covered):
             value = self.writes[key]
@@ -957,7 +959,7 @@ class Transaction(Reads):
         return at
 
 
-class Glance(SnapshotReads):
+class UnlockedRead(SnapshotReads):
     """The present, with a transaction's own writes over it, and without a lock: what is seen may change at any time."""
 
     def __init__(self, gateway: Gateway, txn: Transaction, at: Timestamp | None = None) -> None:
@@ -970,9 +972,9 @@ class Glance(SnapshotReads):
             self._at = max(super()._fix(), self._txn.newest)
         return self._at
 
-    def may_digest(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Own writes are laid over rows, and there are none."""
-        return self._txn.may_digest(start, end)
+        return self._txn.can_push_down(start, end)
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         """Values at `keys`."""

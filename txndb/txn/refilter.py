@@ -12,7 +12,7 @@ from itertools import islice
 
 from txndb.encoding.rows import join_rows
 from txndb.errors import TxndbError
-from txndb.storage.mvcc import PAGE_ROWS_MAX, Digester
+from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer
 from txndb.txn.api import KeyValue, Predicate
 
 
@@ -22,14 +22,14 @@ def may_be_the_programs(error: TxndbError) -> bool:
 
 
 async def refiltered(
-    pages: AsyncIterator[list[KeyValue]], program: Predicate | Digester, limit: int
+    pages: AsyncIterator[list[KeyValue]], program: Predicate | ScanReducer, limit: int
 ) -> AsyncIterator[list[KeyValue]]:
     """What a scan with the program would give, out of one without."""
     left = limit or None
     async for page in pages:
         for first in range(0, len(page), PAGE_ROWS_MAX):
             pairs = page[first : first + PAGE_ROWS_MAX]
-            if isinstance(program, Digester):
+            if isinstance(program, ScanReducer):
                 take, answer = program.start()
                 take(join_rows([value for _, value in pairs]))
                 yield [(b"", answer())]

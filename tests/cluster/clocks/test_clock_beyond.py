@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.clocks.watch import answer
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.errors import TxndbError
 from txndb.ids import NodeId, physical_us
 from txndb.sim.machine.clocks import EPOCH_US
@@ -261,7 +261,7 @@ def test_a_shared_clock_that_is_set_back_while_somebody_joins_raises_nothing(
         machine.wipe()
     asked = 0
 
-    def answer_after_a_step(body: Body, node: NodeId, **state) -> bytes:
+    def answer_after_a_step(body: Environment, node: NodeId, **state) -> bytes:
         nonlocal asked
         asked += 1
         if asked == 1:

@@ -10,7 +10,14 @@ import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.clocks.bound import OUTGROWN_MAX_US, WIDEN_EARLIEST, WIDEN_LATEST, BoundCall
-from txndb.cluster.identity import IDENTITY_KEY, SPOKEN, Identity, load_identity, load_members, save_identity
+from txndb.cluster.identity import (
+    BINARY_VERSION,
+    IDENTITY_KEY,
+    Identity,
+    load_identity,
+    load_members,
+    save_identity,
+)
 from txndb.cluster.members.membership import decode_join_response, encode_join
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
@@ -95,7 +102,7 @@ def join_request(world: LeaseWorld, admitting: int, error_us: int, host_id: str 
             host_id,
             error_us,
             error_us,
-            speaks=SPOKEN,
+            speaks=BINARY_VERSION,
         )
     )
 

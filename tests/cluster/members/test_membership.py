@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
-from txndb.cluster.identity import SPOKEN
+from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.members.membership import decode_join_response, encode_join
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
@@ -35,7 +35,7 @@ def test_a_node_that_comes_back_elsewhere_is_known_before_its_row_is_written() -
         known.locality,
         known.host_id,
         0,
-        speaks=SPOKEN,
+        speaks=BINARY_VERSION,
     )
     joining = world.start(first.on_call("join", encode_join(request)))
     world.wait(1)
@@ -52,7 +52,16 @@ def test_an_address_that_is_none_is_refused_before_anything_is_taken(address: st
     def request(at: str) -> bytes:
         return encode_join(
             JoinRequest(
-                PROTOCOL_VERSION, first.cluster_id, NodeId(0), 1, at, "", "", "elsewhere", 0, speaks=SPOKEN
+                PROTOCOL_VERSION,
+                first.cluster_id,
+                NodeId(0),
+                1,
+                at,
+                "",
+                "",
+                "elsewhere",
+                0,
+                speaks=BINARY_VERSION,
             )
         )
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.placement.merge_queue import Merger
+from txndb.cluster.placement.merge_queue import MergeQueue
 from txndb.encoding.keys import META, META_END
 from txndb.ranges import api
 from txndb.ranges.leaseholder import NEWEST
@@ -14,14 +14,14 @@ from txndb.storage import mvcc
 
 def before_the_merge(monkeypatch, do):
     """Once, when the right is frozen everywhere."""
-    insist, due = Merger._insist, [do]
+    insist, due = MergeQueue._insist, [do]
 
     async def insisting(self, key, request):
         if isinstance(request, api.Merge) and due:
             due.pop()()
         return await insist(self, key, request)
 
-    monkeypatch.setattr(Merger, "_insist", insisting)
+    monkeypatch.setattr(MergeQueue, "_insist", insisting)
     return lambda: not due
 
 

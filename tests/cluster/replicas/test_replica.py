@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.storeworld import FIRST, ME, StoreWorld, alone, descriptor
 from tests.ranges.lockscript import make_txn
 from txndb.cluster.housekeeping.garbage import Collector
-from txndb.cluster.housekeeping.split_queue import Growth
+from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.options import NodeOptions
 from txndb.encoding.keys import CLUSTER, META
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp, Token
@@ -139,7 +139,7 @@ def test_nobody_is_added_to_a_configuration_that_is_not_applied() -> None:
     refuses: the leader's process ended."""
     world = StoreWorld(alone())
     replica = leader(world)
-    growth = Growth(cast(Any, Member(world)))
+    growth = SplitQueue(cast(Any, Member(world)))
     growth.turn()  # weighs it
     world.turn()
     assert isinstance(world.store.handle(replica.range_id, api.AddReplica(b"b", NodeId(3)), None), api.Ok)
@@ -164,7 +164,7 @@ def test_a_leader_of_the_past_adds_no_replica_and_fails_at_nothing() -> None:
     """It has heard of a higher term, and the flush that makes it a follower is under way."""
     world = StoreWorld(alone())
     replica = leader(world)
-    growth = Growth(cast(Any, Member(world)))
+    growth = SplitQueue(cast(Any, Member(world)))
     growth.turn()  # weighs it
     world.turn()
     world.step(1, Heartbeat(ME, FIRST, replica.raft.term + 1, 0, 0, 0))

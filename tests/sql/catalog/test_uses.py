@@ -15,7 +15,7 @@ from txndb.sql.catalog.descriptors import (
     decode_descriptor,
     encode_descriptor,
 )
-from txndb.sql.catalog.readset import SHARED_OBJECTS, Use, named, relations_of
+from txndb.sql.catalog.readset import SHARED_OBJECTS, LookupKey, named, relations_of
 from txndb.sql.catalog.snapshot import Catalog, touched
 from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.system import system_schemas
@@ -80,7 +80,7 @@ def test_own_ddl_is_the_same_change_of_a_newer_catalogue() -> None:
 )
 @pytest.mark.parametrize("again", [False, True])
 def test_a_transaction_notes_what_it_looked_up(
-    sql: str, used: set[Use], unused: set[Use], again: bool
+    sql: str, used: set[LookupKey], unused: set[LookupKey], again: bool
 ) -> None:
     """Whether its plan is new or was kept."""
 

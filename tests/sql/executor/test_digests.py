@@ -59,7 +59,7 @@ def test_digests_give_what_single_rows_give(monkeypatch: pytest.MonkeyPatch) -> 
     async def run() -> None:
         session = await _session()
         digested = [await _rows(session, sql) for sql in QUERIES]
-        monkeypatch.setattr(FakeSnapshot, "may_digest", lambda *_: False)
+        monkeypatch.setattr(FakeSnapshot, "can_push_down", lambda *_: False)
         assert digested == [await _rows(session, sql) for sql in QUERIES]
 
     run_async(run())

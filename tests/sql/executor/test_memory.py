@@ -67,7 +67,10 @@ def test_answers_do_not_depend_on_the_budget(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_a_node_full_of_others_rows_leaves_small_statements_alone() -> None:
     budget = Budget(NodeLimits(query_memory_bytes=1000))
-    with memory.Hold(memory.Usage(budget)) as large, memory.Hold(memory.Usage(budget)) as small:
+    with (
+        memory.MemoryAccount(memory.Usage(budget)) as large,
+        memory.MemoryAccount(memory.Usage(budget)) as small,
+    ):
         assert large.add(memory.SPILL_BYTES_MIN)
         assert not small.add(100)
     assert budget.bytes == 0

@@ -14,7 +14,7 @@ from txndb import limits
 from txndb.encoding import generated
 from txndb.errors import QueryCanceledError, TxndbError
 from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast, precedence
@@ -79,7 +79,7 @@ def test_a_script_of_many_statements(first: str) -> None:
 def test_in_with_ten_thousand_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
     planned: list[ast.Statement] = []
 
-    def counted(statement: Statement, node: ast.Statement, **how: bool) -> Plan:
+    def counted(statement: BindContext, node: ast.Statement, **how: bool) -> Plan:
         planned.append(node)
         return plan_statement(statement, node, **how)
 

@@ -35,7 +35,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.cluster.clocks.watch import compare
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member
@@ -78,7 +78,7 @@ _decode = msgspec.msgpack.Decoder(BoundCall).decode
 class BoundNode(Protocol):
     """What this needs of its node."""
 
-    body: Body
+    body: Environment
     node: NodeId
     clock: Clock
     options: NodeOptions

@@ -26,7 +26,7 @@ from collections.abc import Sequence
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.cluster.wire.messages import Member
 from txndb.errors import TxndbError
 from txndb.ids import NodeId
@@ -54,7 +54,7 @@ _decode = msgspec.msgpack.Decoder(Reading).decode
 
 
 def answer(
-    body: Body,
+    body: Environment,
     node: NodeId,
     *,
     serves: bool,
@@ -66,7 +66,7 @@ def answer(
     return _encode(Reading(body.time.wall_us(), node, serves, has_room, list(refused), cluster_id))
 
 
-async def compare(body: Body, address: str, span_us: int) -> tuple[Reading, bool] | None:
+async def compare(body: Environment, address: str, span_us: int) -> tuple[Reading, bool] | None:
     """What a node at an address reads, and whether its clock and this one can be within `span_us` of each other; None
     when it does not answer. It is asked again before that is denied: a clock may be set back in the middle of a
     question."""
@@ -74,7 +74,7 @@ async def compare(body: Body, address: str, span_us: int) -> tuple[Reading, bool
     return first if first is None or first[1] else await _ask(body, address, span_us) or first
 
 
-async def _ask(body: Body, address: str, span_us: int) -> tuple[Reading, bool] | None:
+async def _ask(body: Environment, address: str, span_us: int) -> tuple[Reading, bool] | None:
     time = body.time
     asked_us = time.wall_us()
     try:
@@ -87,7 +87,7 @@ async def _ask(body: Body, address: str, span_us: int) -> tuple[Reading, bool] |
 class ClockWatch:
     """One node's comparisons."""
 
-    def __init__(self, body: Body, clock: Clock) -> None:
+    def __init__(self, body: Environment, clock: Clock) -> None:
         self._body = body
         self._clock = clock
         self.serving: dict[NodeId, None] = {}

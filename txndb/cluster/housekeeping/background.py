@@ -15,7 +15,7 @@ from contextlib import suppress
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.housekeeping.garbage import Collector
 from txndb.cluster.housekeeping.index import RangeIndex
-from txndb.cluster.housekeeping.split_queue import Growth
+from txndb.cluster.housekeeping.split_queue import SplitQueue
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.replicas.consistency import summing
 from txndb.cluster.role import NodeRole
@@ -40,7 +40,7 @@ DECISION_PATIENCE_US = 5_000_000
 RECOVERY_TIMEOUT_US = 30_000_000
 
 
-class Upkeep:
+class BackgroundTasks:
     """The background work of one node."""
 
     def __init__(self, node: NodeRole, placement: Placement) -> None:
@@ -54,7 +54,7 @@ class Upkeep:
         self._clock_watch = ClockWatch(node.body, node.clock)
         self.heard_us = self._clock_watch.heard_us
         self._comparing = False
-        self.growth = Growth(node)
+        self.growth = SplitQueue(node)
         self.garbage = Collector(node)
         self._asked_us = 0
         """When gateways were asked last which of their attempts live."""

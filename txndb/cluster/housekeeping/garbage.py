@@ -26,7 +26,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, Verdict
-from txndb.sql.backup.protected_timestamps import Hold, read_holds
+from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_holds
 
 PAUSE_S: Final = 0.05
 """Between two pieces."""
@@ -49,7 +49,7 @@ class Collector:
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._running = False
-        self._holds: list[Hold] | None = None
+        self._holds: list[ProtectedTimestamp] | None = None
         self._awaited: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """By range: the generation, and the threshold up to which no old version was left."""
@@ -72,7 +72,7 @@ class Collector:
         finally:
             self._running = False
 
-    async def _read_holds(self) -> list[Hold] | None:
+    async def _read_holds(self) -> list[ProtectedTimestamp] | None:
         """None where that cannot be done now."""
         try:
             async with asyncio.timeout(HOLDS_S):

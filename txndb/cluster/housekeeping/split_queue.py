@@ -16,7 +16,7 @@ import contextlib
 from typing import Final
 
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
-from txndb.cluster.replicas.quiescence import Slumber
+from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import META_END, decode_data_key
 from txndb.errors import UnavailableError
@@ -40,12 +40,12 @@ MARKS: Final = 16
 """Places within the size of a range at which it may be split."""
 
 
-class Growth:
+class SplitQueue:
     """The sizes and replicas of the ranges that one node leads."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
-        self._slumber = Slumber()
+        self._slumber = ScanBackoff()
         self._zones = node.policy
         self._weighing = False
         self._newcomer: tuple[Replica, NodeId] | None = None

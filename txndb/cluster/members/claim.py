@@ -18,7 +18,7 @@ import asyncio
 
 import msgspec
 
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import DamagedError, StoreError, TxndbError
@@ -55,7 +55,7 @@ def answer_claim(cluster_id: bytes, node: NodeId, members: dict[NodeId, Member],
     return _encode(ClaimAnswer(cluster_id, node, known.incarnation if known is not None else 0))
 
 
-async def must_be_alone(body: Body, identity: Identity, members: list[Member]) -> None:
+async def must_be_alone(body: Environment, identity: Identity, members: list[Member]) -> None:
     """Raise `StoreError` when another process runs, or has run since, as the node of this directory.
 
     `identity` is as the directory has it, before this start. Takes at most `CLAIM_TIMEOUT_US`.

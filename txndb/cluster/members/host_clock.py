@@ -44,7 +44,7 @@ SILENCE_US = 5_000_000
 PAUSE_S = 0.2
 
 
-class Whereabouts(msgspec.Struct, frozen=True, array_like=True):
+class HostClockCheck(msgspec.Struct, frozen=True, array_like=True):
     """Who says where it is, and what it knows: the question and the answer."""
 
     cluster_id: bytes
@@ -57,10 +57,10 @@ class Whereabouts(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Whereabouts).decode
+_decode = msgspec.msgpack.Decoder(HostClockCheck).decode
 
 
-class WanderingNode(BoundNode, Protocol):
+class HostClockNode(BoundNode, Protocol):
     """What this needs of its node, beside what raising E does."""
 
     clock_bound: ClockBound
@@ -83,7 +83,7 @@ def with_host(identity: Identity, members: list[Member]) -> Identity:
     return identity
 
 
-def answer(host: WanderingNode, payload: bytes) -> bytes:
+def answer(host: HostClockNode, payload: bytes) -> bytes:
     """Learn where a member is, and say where this one is."""
     asked = _decode(payload)
     if asked.cluster_id != host.identity.cluster_id:
@@ -92,13 +92,13 @@ def answer(host: WanderingNode, payload: bytes) -> bytes:
     return _encode(_here(host, host.membership.snapshot()))
 
 
-def _here(host: WanderingNode, members: list[Member]) -> Whereabouts:
+def _here(host: HostClockNode, members: list[Member]) -> HostClockCheck:
     known, here = host.identity, host.options.host_id
     trusted = known.host_id == here
-    return Whereabouts(known.cluster_id, host.node, here, known.settled_bound_us, members, trusted)
+    return HostClockCheck(known.cluster_id, host.node, here, known.settled_bound_us, members, trusted)
 
 
-async def find_out(host: WanderingNode, join: list[str]) -> None:
+async def find_out(host: HostClockNode, join: list[str]) -> None:
     """Return when the node may use its clock; then it is trusted, and its host remembered."""
     body, here = host.body, host.options.host_id
     moved = host.identity.host_id not in (None, here)
@@ -129,36 +129,36 @@ async def find_out(host: WanderingNode, join: list[str]) -> None:
     on_reached(host)  # whoever came into reach since the last question
 
 
-def on_reached(host: WanderingNode) -> None:
+def on_reached(host: HostClockNode) -> None:
     """A member came into reach, or said where members are: see whether one of them trusts another clock."""
     if host.clock.placed and _moved_apart(host, _known_hosts(host)):
         host.clock.placed = False  # before anything that it sends is answered
         host.spawn(_come_together(host), "whereabouts")
 
 
-def _known_hosts(host: WanderingNode) -> dict[NodeId, str]:
+def _known_hosts(host: HostClockNode) -> dict[NodeId, str]:
     """Where the members within reach are, as far as this node was told."""
     return {m.node: m.host_id for m in host.membership.snapshot() if m.node in host.live_peers}
 
 
-def _serving(answers: dict[NodeId, Whereabouts]) -> dict[NodeId, str]:
+def _serving(answers: dict[NodeId, HostClockCheck]) -> dict[NodeId, str]:
     """Where those are that say that they may serve."""
     return {node: told.host_id for node, told in answers.items() if told.trusted}
 
 
-def _silent(host: WanderingNode, answers: dict[NodeId, Whereabouts]) -> dict[NodeId, str]:
+def _silent(host: HostClockNode, answers: dict[NodeId, HostClockCheck]) -> dict[NodeId, str]:
     """Where those are, as far as known, that are within reach and did not answer."""
     return {node: where for node, where in _known_hosts(host).items() if node not in answers}
 
 
-def _moved_apart(host: WanderingNode, reached: dict[NodeId, str]) -> bool:
+def _moved_apart(host: HostClockNode, reached: dict[NodeId, str]) -> bool:
     """Whether E stands for one clock, some are at another one, and not most of all members are known to be here."""
     away = sum(host_id != host.options.host_id for host_id in reached.values())
     here = 1 + len(reached) - away
     return bool(away) and not host.identity.left_host and 2 * here <= len(host.membership.members)
 
 
-async def _come_together(host: WanderingNode) -> None:
+async def _come_together(host: HostClockNode) -> None:
     """Trust the clock again when E is raised, or when those that are elsewhere do not serve, or are outnumbered. Who is
     connected and did not answer, or was not asked yet, may serve; but E is not raised for it: that is for good."""
     problem = ""
@@ -180,18 +180,18 @@ async def _come_together(host: WanderingNode) -> None:
     host.clock.placed = True
 
 
-def _holds_all(host: WanderingNode) -> bool:
+def _holds_all(host: HostClockNode) -> bool:
     """Whether this node is the only one that can serve anything: who joined and never came would else end it."""
     held = host.store.descriptors()
     return bool(held) and all(node == host.node for descriptor in held for node in descriptor.nodes())
 
 
-async def _ask(host: WanderingNode, members: list[Member], join: list[str]) -> dict[NodeId, Whereabouts]:
+async def _ask(host: HostClockNode, members: list[Member], join: list[str]) -> dict[NodeId, HostClockCheck]:
     """Those of the other members that answer, at their last addresses or at those given."""
     mine = [member for member in host.membership.snapshot() if member.node == host.node]
     question = _encode(_here(host, mine))
 
-    async def ask(address: str) -> Whereabouts | None:
+    async def ask(address: str) -> HostClockCheck | None:
         try:
             return _decode(await host.body.transport.call(address, METHOD, question, ASK_TIMEOUT_US))
         except (TxndbError, msgspec.MsgspecError):

@@ -1,7 +1,7 @@
 """The cluster's version: what every member's program understands. Log commands, messages and formats change with it.
 
-Each program speaks one newest version (`SPOKEN`) and all before it, and tells the others so with its address. When all
-members speak a newer one than the cluster's, the member that leads range 1 raises it, in two steps:
+Each program speaks one newest version (`BINARY_VERSION`) and all before it, and tells the others so with its address.
+When all members speak a newer one than the cluster's, the member that leads range 1 raises it, in two steps:
 
 1. Every member *promises*: its store says, synced, that older programs do not understand it any more.
 2. When all have, each takes the version *into use*: from here on it may write and send what the version brought.
@@ -26,8 +26,8 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.cluster.environment import Body
-from txndb.cluster.identity import SPOKEN, Identity
+from txndb.cluster.environment import Environment
+from txndb.cluster.identity import BINARY_VERSION, Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.ids import NodeId
@@ -55,7 +55,7 @@ _decode = msgspec.msgpack.Decoder(VersionCall).decode
 class VersionNode(Protocol):
     """What this needs of its node."""
 
-    body: Body
+    body: Environment
     node: NodeId
 
     @property
@@ -75,7 +75,7 @@ class VersionNode(Protocol):
 class ClusterVersion:
     """One member's part in the cluster's version."""
 
-    def __init__(self, node: VersionNode, spoken: int = SPOKEN) -> None:
+    def __init__(self, node: VersionNode, spoken: int = BINARY_VERSION) -> None:
         self.spoken = spoken
         """What this member's program speaks."""
         self._node = node

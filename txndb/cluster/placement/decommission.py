@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from txndb.cluster.placement.inventory import cover_all, ranges_of, take_stock
 from txndb.cluster.placement.keeper import PolicyKeeper
-from txndb.cluster.placement.store_pool import AWAY_US, Roster
+from txndb.cluster.placement.store_pool import AWAY_US, StorePool
 from txndb.cluster.policy import Policy, Stage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
@@ -26,10 +26,10 @@ STOPPING_US: Final = 60_000_000
 """A node that has not stopped by then is refused all the same."""
 
 
-class Departures:
+class Decommissioner:
     """One node's part."""
 
-    def __init__(self, node: NodeRole, keeper: PolicyKeeper, roster: Roster) -> None:
+    def __init__(self, node: NodeRole, keeper: PolicyKeeper, roster: StorePool) -> None:
         self._node = node
         self._keeper = keeper
         self._roster = roster

@@ -25,7 +25,7 @@ def is_cold(node: NodeRole, load: int) -> bool:
     return load <= (splitting // COLD_SHARE if splitting else COLD_LOAD_MAX)
 
 
-class Cutter:
+class LoadSplitter:
     """One node's."""
 
     def __init__(self, node: NodeRole) -> None:

@@ -18,8 +18,8 @@ from typing import Final
 import msgspec
 
 from txndb.cluster.placement.load_splits import is_cold
-from txndb.cluster.placement.replicate_queue import Mover
-from txndb.cluster.placement.store_pool import Roster
+from txndb.cluster.placement.replicate_queue import ReplicateQueue
+from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
 from txndb.ids import RangeId
@@ -52,10 +52,10 @@ class Neighbours(msgspec.Struct, frozen=True, array_like=True):
     right: RangeDescriptor
 
 
-class Merger:
+class MergeQueue:
     """One node's."""
 
-    def __init__(self, node: NodeRole, mover: Mover, roster: Roster) -> None:
+    def __init__(self, node: NodeRole, mover: ReplicateQueue, roster: StorePool) -> None:
         self._roster = roster
         self._node = node
         self._mover = mover

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from txndb.cluster.placement.decommission import Departures
+from txndb.cluster.placement.decommission import Decommissioner
 from txndb.cluster.placement.inventory import SUBJECT, Inventory, Work, held_of
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.leases import spread_leases
-from txndb.cluster.placement.load_splits import Cutter
-from txndb.cluster.placement.merge_queue import Merger
-from txndb.cluster.placement.replicate_queue import Mover, describe
-from txndb.cluster.placement.store_pool import Roster
+from txndb.cluster.placement.load_splits import LoadSplitter
+from txndb.cluster.placement.merge_queue import MergeQueue
+from txndb.cluster.placement.replicate_queue import ReplicateQueue, describe
+from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.replicas.consistency import Consistency
-from txndb.cluster.replicas.quiescence import Slumber
+from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.replicas.receiving import SnapshotReceiver
-from txndb.cluster.replicas.replica_gc import Strays
+from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.sending import SnapshotSender
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import PolicyNews, Report
@@ -31,16 +31,16 @@ class Placement:
         self._node = node
         self._on_policy = on_policy
         self.keeper = PolicyKeeper(node, self._spread_policy)
-        self.roster = Roster(node, self.keeper)
-        self.mover = Mover(node, self.roster)
-        self.cutter = Cutter(node)
-        self.merger = Merger(node, self.mover, self.roster)
-        self.departures = Departures(node, self.keeper, self.roster)
-        self.strays = Strays(node)
+        self.roster = StorePool(node, self.keeper)
+        self.mover = ReplicateQueue(node, self.roster)
+        self.cutter = LoadSplitter(node)
+        self.merger = MergeQueue(node, self.mover, self.roster)
+        self.departures = Decommissioner(node, self.keeper, self.roster)
+        self.strays = ReplicaGC(node)
         self.sender = SnapshotSender(node)
         self.receiver = SnapshotReceiver(node, self.strays)
         self.consistency = Consistency(node)
-        self.slumber = Slumber()
+        self.slumber = ScanBackoff()
         self._news = True
         self._report_due = False
         node.questions.answer(SUBJECT, bool, self._inventory)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from txndb.cluster.placement.allocator import Change, Reason, View, change_towards, choose_change, views_of
-from txndb.cluster.placement.store_pool import Roster
+from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
@@ -35,10 +35,10 @@ DOUBLINGS_MAX: Final = 14
 over for ever longer: up to about an hour, or until it is restarted."""
 
 
-class Mover:
+class ReplicateQueue:
     """One node's."""
 
-    def __init__(self, node: NodeRole, roster: Roster) -> None:
+    def __init__(self, node: NodeRole, roster: StorePool) -> None:
         self._node = node
         self._roster = roster
         self.changing: dict[RangeId, Replica] = {}

@@ -21,7 +21,7 @@ AWAY_US: Final = 3_500_000
 TURN_US_MAX: Final = 1_500_000
 
 
-class Roster:
+class StorePool:
     """One node's."""
 
     def __init__(self, node: NodeRole, keeper: PolicyKeeper) -> None:

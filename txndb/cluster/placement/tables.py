@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from txndb.cluster.placement.allocator import View, views_of
 from txndb.cluster.placement.inventory import Held, Inventory, ranges_of, take_stock
-from txndb.cluster.placement.store_pool import Roster
+from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.placement.values import ZONE_OPTIONS
 from txndb.cluster.policy import Policy, Stage
 from txndb.cluster.role import NodeRole
@@ -50,7 +50,7 @@ def shape_of(
 class InternalTables:
     """Each scan asks all nodes anew; one that does not answer is left out."""
 
-    def __init__(self, node: NodeRole, roster: Roster) -> None:
+    def __init__(self, node: NodeRole, roster: StorePool) -> None:
         self._node = node
         self._roster = roster
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.errors import CorruptionError
 from txndb.ids import RangeId
 from txndb.limits import LOG_RESERVE_BYTES, LOG_SEGMENT_BYTES
@@ -13,7 +13,7 @@ from txndb.storage.raftlog import AppliedState, DeleteData, Options, RaftLog, ap
 
 
 def open_log(
-    body: Body,
+    body: Environment,
     store_id: bytes,
     *,
     create: bool,

@@ -10,7 +10,7 @@ RANGES_A_TURN: Final = 100
 SKIPPED_MAX: Final = 10
 
 
-class Slumber:
+class ScanBackoff:
     """Of one periodic walk."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
-from txndb.cluster.replicas.replica_gc import Strays
+from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, IncomingSnapshot, SnapshotHeader, read_header
 from txndb.cluster.replicas.store import Slot
@@ -42,7 +42,7 @@ class Arrival:
 class SnapshotReceiver:
     """One node's."""
 
-    def __init__(self, node: HoldingNode, strays: Strays) -> None:
+    def __init__(self, node: HoldingNode, strays: ReplicaGC) -> None:
         self._node = node
         self._strays = strays
         self.arrival: Arrival | None = None

@@ -21,7 +21,7 @@ ASKING_US: Final = 3_000_000
 ASKING_MAX: Final = 8
 
 
-class Strays:
+class ReplicaGC:
     """One node's."""
 
     def __init__(self, node: HoldingNode) -> None:

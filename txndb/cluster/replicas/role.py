@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.policy import Policy
 from txndb.cluster.replicas.store import Store
@@ -16,7 +16,7 @@ from txndb.txn.gateway import Gateway
 class HoldingNode(Gateway, Protocol):
     """A node that holds replicas."""
 
-    body: Body
+    body: Environment
     options: NodeOptions
     engine: Engine
     questions: Questions

@@ -23,7 +23,7 @@ from itertools import pairwise
 from typing import Any, Final, Protocol
 
 from txndb.clock import Clock
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.replicas.snapshots import IncomingSnapshot
@@ -58,27 +58,27 @@ from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.outputs import (
     Answer,
-    Born,
     Collected,
+    ComputeChecksum,
     Handle,
     Handover,
     Lost,
+    MergeApplied,
+    NeedsSnapshot,
     RaftReady,
     Redescribed,
     Serves,
-    Stranded,
-    Swallowed,
-    ToSum,
+    SplitApplied,
     WakeIn,
 )
 from txndb.ranges.replica import Replica, Room, brings_data
 from txndb.ranges.state import (
     RAFT_INITIAL_INDEX,
     RAFT_INITIAL_TERM,
-    Absence,
     Effect,
     Prepared,
     RangeState,
+    UninitializedMarker,
     delete_records,
     delete_state,
     put_absence,
@@ -183,7 +183,7 @@ class Store:
 
     def __init__(
         self,
-        body: Body,
+        body: Environment,
         owner: StoreNode,
         engine: Engine,
         log: RaftLog,
@@ -455,10 +455,10 @@ class Store:
         if output.descriptor.has_removed(slot.replica.replica_id):
             self.destroy(slot)
 
-    def _on_checksum(self, slot: Slot, output: ToSum) -> None:
+    def _on_checksum(self, slot: Slot, output: ComputeChecksum) -> None:
         self._owner.on_checksum(slot.replica, output.effect)
 
-    def _on_born(self, slot: Slot, output: Born) -> None:
+    def _on_born(self, slot: Slot, output: SplitApplied) -> None:
         """The right half begins once the batch that made it is synced (P5)."""
         right, state = output.right, slot.replica.state
         self._births[right.range_id] = right
@@ -533,21 +533,21 @@ class Store:
         delete_state(batch, self.engine, replica.range_id)
         if partial is not None:
             delete_records(batch, partial)
-        put_absence(batch, replica.range_id, Absence(replica.replica_id, partial, former=former))
+        put_absence(batch, replica.range_id, UninitializedMarker(replica.replica_id, partial, former=former))
         self.write(batch)
         slot.partial = partial
         replica.lose_state()
         self._carry_out(slot)
         return True
 
-    def _on_stranded(self, slot: Slot, output: Stranded) -> None:
+    def _on_stranded(self, slot: Slot, output: NeedsSnapshot) -> None:
         self.hollow(slot)  # unless its snapshot is here already
 
     def destroy(self, slot: Slot) -> asyncio.Task[None] | None:
         """End a replica that is known to be out of its range (G5); None if that cannot be now."""
         return None if slot.gone or slot.is_replaced else self._end(slot, slot.claims())
 
-    def _on_swallowed(self, slot: Slot, output: Swallowed) -> None:
+    def _on_swallowed(self, slot: Slot, output: MergeApplied) -> None:
         right = self.slots.get(output.right.range_id)
         if right is not None:
             self._end(right, [])
@@ -949,9 +949,9 @@ _CARRIED_OUT: Final[dict[type, Any]] = {
     RaftReady: Store._mark,
     Serves: Store._on_serving,
     Redescribed: Store._on_descriptor,
-    Born: Store._on_born,
+    SplitApplied: Store._on_born,
     Collected: Store._on_collected,
-    Swallowed: Store._on_swallowed,
-    Stranded: Store._on_stranded,
-    ToSum: Store._on_checksum,
+    MergeApplied: Store._on_swallowed,
+    NeedsSnapshot: Store._on_stranded,
+    ComputeChecksum: Store._on_checksum,
 }

@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
-from txndb.cluster.environment import Body
+from txndb.cluster.environment import Environment
 from txndb.cluster.wire.messages import Member
 from txndb.errors import ProtocolError, TxndbError, UnavailableError
 from txndb.ids import NodeId
@@ -27,7 +27,7 @@ class _Addressed(msgspec.Struct, frozen=True, array_like=True):
 class AskingNode(Protocol):
     """What this needs of its node."""
 
-    body: Body
+    body: Environment
     node: NodeId
     cluster_id: bytes
 

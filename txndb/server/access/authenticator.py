@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.server.access.rules import Client, Rule
-from txndb.server.access.throttle import Brake
-from txndb.server.logs import Seldom, quoted
+from txndb.server.access.throttle import LoginThrottle
+from txndb.server.logs import RateLimitedLog, quoted
 from txndb.sql.catalog.acl.verifiers import ITERATIONS, SALT_BYTES, Verifier
 from txndb.sql.session.logins import Login
 
@@ -29,7 +29,7 @@ async def _nobody(name: str) -> None:
     """For a server that knows no roles."""
 
 
-class Gate:
+class Authenticator:
     """`secret`: the same on all nodes and unknown to strangers. `tells_all`: also successes are logged."""
 
     def __init__(
@@ -46,8 +46,8 @@ class Gate:
         self.event = event
         self._secret = secret
         self._tells_all = tells_all
-        self._brake = Brake()
-        self._seldom = Seldom()
+        self._brake = LoginThrottle()
+        self._seldom = RateLimitedLog()
         self.refusals = 0
 
     async def method_for(self, client: Client, *, may_trust: bool = True) -> str:

@@ -9,7 +9,7 @@ from typing import Final
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from txndb.server.access.reloading import Watched
+from txndb.server.access.reloading import ReloadingFile
 from txndb.tls.authority import new_authority, new_node
 from txndb.tls.files import Identity, as_pem, end_point, read_certificates
 from txndb.tls.text import FileError, as_text, read_bytes
@@ -108,7 +108,7 @@ def _token(path: Path) -> str:
     return token
 
 
-def watch_certificates(directory: Path, event: Callable[[str], None]) -> Watched[Certificates]:
-    return Watched(
+def watch_certificates(directory: Path, event: Callable[[str], None]) -> ReloadingFile[Certificates]:
+    return ReloadingFile(
         "certificates", [directory / name for name in _FILES], lambda: Certificates(directory), event
     )

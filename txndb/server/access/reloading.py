@@ -14,7 +14,7 @@ RETRY_S: Final = 1.0
 """Files that failed may become good without a change: a certificate's time comes."""
 
 
-class Watched(Generic[T]):
+class ReloadingFile(Generic[T]):
     """Bad files are a `FileError` at the start. Later they are logged once, and the last good ones stay in force."""
 
     def __init__(

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from txndb.errors import TxndbError
-from txndb.server.access.authenticator import Gate
-from txndb.server.access.reloading import Watched
+from txndb.server.access.authenticator import Authenticator
+from txndb.server.access.reloading import ReloadingFile
 from txndb.server.access.rules import default_rules, read_rules
 from txndb.server.config import ServerConfig
 
@@ -32,18 +32,20 @@ class Access:
 
             self.certificates = watch_certificates(config.certs, event).now
         if hba := config.hba:
-            self._rules = Watched("rules", [hba], lambda: read_rules(hba), event).now
+            self._rules = ReloadingFile("rules", [hba], lambda: read_rules(hba), event).now
         else:
             self._rules = default_rules(secured=bool(config.certs), trust_remote=config.insecure).copy
 
-    def gate(self, node: Node) -> Gate:
-        return Gate(self._rules, node.sql.find_login, self._event, node.cluster_id, tells_all=self._guarded)
+    def gate(self, node: Node) -> Authenticator:
+        return Authenticator(
+            self._rules, node.sql.find_login, self._event, node.cluster_id, tells_all=self._guarded
+        )
 
-    def metrics(self, gate: Gate) -> dict[str, float]:
+    def metrics(self, gate: Authenticator) -> dict[str, float]:
         left_s = self.certificates().expires_s - time.time() if self.certificates else float("inf")
         return {"txndb_logins_refused_total": float(gate.refusals), "txndb_certificate_seconds_left": left_s}
 
-    async def advise(self, gate: Gate, address: str) -> None:
+    async def advise(self, gate: Authenticator, address: str) -> None:
         """Tell how root gets its first password, while it has none."""
         address = re.sub(r"^(0\.0\.0\.0|\[::\])", socket.gethostname(), address)
         with contextlib.suppress(TxndbError):  # without a quorum nobody could follow the advice

@@ -44,7 +44,7 @@ class _Failures:
             self.forget(next(iter(self._records)))
 
 
-class Brake:
+class LoginThrottle:
     """One for a node, shared by its ports."""
 
     def __init__(self) -> None:

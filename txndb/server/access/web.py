@@ -17,9 +17,9 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from txndb.errors import TxndbError, sql_error
-from txndb.server.access.authenticator import Gate
+from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.rules import Client
-from txndb.server.logs import Seldom
+from txndb.server.logs import RateLimitedLog
 from txndb.tls.tunnel import Tunnel
 
 MONITORING: Final = "monitoring"
@@ -36,11 +36,11 @@ def _ask(why: str) -> Response:
 class WebLogin:
     """Stands before all pages. A connection with TLS has its `Tunnel` in the scope's state."""
 
-    def __init__(self, pages: ASGIApp, gate: Gate, token: Callable[[], str]) -> None:
+    def __init__(self, pages: ASGIApp, gate: Authenticator, token: Callable[[], str]) -> None:
         self._pages = pages
         self._gate = gate
         self._token = token
-        self._seldom = Seldom()
+        self._seldom = RateLimitedLog()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         refusal = None if scope["path"] == "/healthz" else await self._refusal(Request(scope))

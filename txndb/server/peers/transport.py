@@ -32,7 +32,7 @@ from txndb.errors import ProtocolError, UnavailableError
 from txndb.ids import NodeId
 from txndb.limits import RPC_CONNECTIONS_MAX, UNIDENTIFIED_MAX
 from txndb.server.access.layer import TlsLayer, host_of
-from txndb.server.logs import Seldom, quoted
+from txndb.server.logs import RateLimitedLog, quoted
 from txndb.server.peers.handshake import HTTP2_MAGIC, MAGIC
 from txndb.server.peers.links import Incoming, IncomingRegistry, Local, Peer
 from txndb.server.peers.rpc import RpcClient, RpcServer, SnapshotHead
@@ -172,7 +172,7 @@ class ServerTransport:
     ) -> None:
         self.event = event
         self.certificates = certificates
-        self._seldom = Seldom()
+        self._seldom = RateLimitedLog()
         self._inner_tls: ssl.SSLContext | None = None
         self.unidentified: dict[_Unidentified, asyncio.Transport] = {}
         self.registry = IncomingRegistry(event, self._on_sign_of_life)

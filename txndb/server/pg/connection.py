@@ -40,7 +40,7 @@ from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
 from txndb.server.pg.contract import NewSession, WireBound, WirePrepared, WireResult, WireSession
-from txndb.server.pg.login import Entrance
+from txndb.server.pg.login import Handshake
 from txndb.server.pg.shapes import Shape, Shapes
 from txndb.server.pg.startup import (
     error_response,
@@ -76,7 +76,7 @@ class Server(Protocol):
     draining: bool
     limits: NodeLimits
 
-    def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Entrance: ...
+    def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Handshake: ...
     def register(self, connection: PgConnection) -> tuple[int, int] | None: ...
     def unregister(self, process_id: int) -> None: ...
     def is_full(self) -> bool: ...
@@ -185,7 +185,7 @@ class PgConnection:
 
     # the task
 
-    async def _serve(self, entrance: Entrance) -> None:
+    async def _serve(self, entrance: Handshake) -> None:
         try:
             try:
                 if await self._start_up(entrance):
@@ -236,7 +236,7 @@ class PgConnection:
             self._end_with(error)
         self._out.append(error_response(error))
 
-    async def _start_up(self, entrance: Entrance) -> bool:
+    async def _start_up(self, entrance: Handshake) -> bool:
         """Everything before the first ReadyForQuery. False when the connection was for something else or refused."""
         message = await entrance.first_message()
         if isinstance(message, frontend.CancelRequest):
@@ -256,7 +256,7 @@ class PgConnection:
         self.stream.flush()
         return True
 
-    async def _admit(self, message: frontend.Startup, entrance: Entrance) -> None:
+    async def _admit(self, message: frontend.Startup, entrance: Handshake) -> None:
         user = message.parameters.get("user", "")
         if not user:
             raise sql_error("28000", "no PostgreSQL user name specified in startup packet")

@@ -24,11 +24,11 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from txndb.limits import CANCELS_MAX, CONNECTIONS_LEAVE_S, NodeLimits
-from txndb.server.access.authenticator import Gate
+from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.rules import default_rules
 from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.contract import NewSession, TypeIO
-from txndb.server.pg.login import Entrance
+from txndb.server.pg.login import Handshake
 from txndb.server.pg.shapes import Shapes
 from txndb.server.pg.stream import PgStream
 
@@ -50,7 +50,7 @@ class PgServer:
         limits: NodeLimits = DEFAULT_LIMITS,
         trust_remote: bool = False,
         process_ids: Callable[[], int] | None = None,
-        gate: Gate | None = None,
+        gate: Authenticator | None = None,
         certificates: Callable[[], Certificates] | None = None,
     ) -> None:
         if types is None:
@@ -60,7 +60,7 @@ class PgServer:
         self.new_session = new_session
         self.shapes = Shapes(types)
         self.limits = limits
-        self._gate = gate or Gate(default_rules(secured=False, trust_remote=trust_remote).copy)
+        self._gate = gate or Authenticator(default_rules(secured=False, trust_remote=trust_remote).copy)
         self._certificates = certificates
         self.draining = False
         self._listener: asyncio.Server | None = None
@@ -85,8 +85,8 @@ class PgServer:
         """Sessions open now."""
         return len(self._connections)
 
-    def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Entrance:
-        return Entrance(stream, transport, self._gate, self._certificates)
+    def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Handshake:
+        return Handshake(stream, transport, self._gate, self._certificates)
 
     def register(self, connection: PgConnection) -> tuple[int, int] | None:
         """Admit a connection: its process id and cancel secret, or None when there are too many."""

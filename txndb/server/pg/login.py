@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from txndb.errors import ProtocolError, TxndbError
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
-from txndb.server.access.authenticator import Gate
+from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.rules import Client
 from txndb.server.access.scram import Exchange
@@ -32,14 +32,14 @@ def _other_protocol(tunnel: Tunnel) -> str:
     return "" if tunnel.session.selected_alpn_protocol() == POSTGRESQL else "direct TLS needs ALPN postgresql"
 
 
-class Entrance:
+class Handshake:
     """Of one connection."""
 
     def __init__(
         self,
         stream: PgStream,
         transport: asyncio.Transport,
-        gate: Gate,
+        gate: Authenticator,
         certificates: Callable[[], Certificates] | None,
     ) -> None:
         self._stream = stream

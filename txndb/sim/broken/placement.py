@@ -7,8 +7,8 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from txndb.cluster.placement import allocator, replicate_queue
-from txndb.cluster.placement.merge_queue import Merger
-from txndb.cluster.replicas.replica_gc import Strays
+from txndb.cluster.placement.merge_queue import MergeQueue
+from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.snapshots import OutgoingSnapshot, Pairs
 from txndb.ids import ReplicaId
 from txndb.raft import quorum
@@ -27,7 +27,7 @@ def _incoming_only(config: Config, values: Mapping[ReplicaId, int]) -> int:
     return quorum.majority_value([values[voter] for voter in config.voters])
 
 
-async def _silence_is_proof(self: Strays, slot: Any, known: Any) -> bool:
+async def _silence_is_proof(self: ReplicaGC, slot: Any, known: Any) -> bool:
     """G5: nobody is asked."""
     return True
 
@@ -63,7 +63,7 @@ def _remove_first(voters: Sequence[allocator.View], *rest: Any, balance: bool) -
     return allocator.choose_change(voters, *rest, balance=balance)
 
 
-async def _stay_frozen(self: Merger, replica: Any, holder: Any) -> None:
+async def _stay_frozen(self: MergeQueue, replica: Any, holder: Any) -> None:
     """G14: a frozen range does not ask what became of its merge."""
 
 
@@ -71,9 +71,9 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "G1": [Variant(quorum, "reached", _incoming_only)],
     "G2": [Variant(Raft, "is_settled", lambda self: True)],
     "G4": [Variant(Raft, "may_promote", lambda self, learner: True)],
-    "G5": [Variant(Strays, "_is_out", _silence_is_proof)],
+    "G5": [Variant(ReplicaGC, "_is_out", _silence_is_proof)],
     "G8": [Variant(OutgoingSnapshot, "__init__", _of_many_views)],
     "G10": [Variant(replicate_queue, "choose_change", _remove_first)],
-    "G14": [Variant(Merger, "_thaw", _stay_frozen)],
+    "G14": [Variant(MergeQueue, "_thaw", _stay_frozen)],
     "G15": [Variant(stale, "settled_ts", lambda state, start, end: state.closed_ts)],
 }

@@ -14,7 +14,7 @@ from txndb.sql.ddl import alter, backfill
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.executor import foreign_keys
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators.lock_rows import Claims
+from txndb.sql.executor.operators.lock_rows import LockRows
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.session.api import Result
@@ -24,7 +24,7 @@ from txndb.sql.session.session import Session
 from txndb.txn.api import Lock, Txn
 
 _run_in = Session._run_in
-_look = Claims._look
+_look = LockRows._look
 
 
 async def _run_in_any_attempt(
@@ -58,7 +58,7 @@ async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDes
     return self._counter(sequence, *await self._kv.snapshot().get([sequence_key(sequence.id)]))
 
 
-def _reading_all_unlocked(self: Claims, x: ExecContext, txn: Txn, *rest: Any) -> Any:
+def _reading_all_unlocked(self: LockRows, x: ExecContext, txn: Txn, *rest: Any) -> Any:
     """K8: the subqueries and joined tables of a SKIP LOCKED statement are read without locks."""
     return _look(self, x.with_view(txn.glance()), txn, *rest)
 
@@ -70,7 +70,7 @@ async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "_run_in", _run_in_any_attempt)],
-    "K8": [Variant(Claims, "_look", _reading_all_unlocked)],
+    "K8": [Variant(LockRows, "_look", _reading_all_unlocked)],
     "K8-parent": [Variant(foreign_keys, "_read_missing", _absent_unlocked)],
     "sequence-kept": [Variant(SequenceCache, "_ask", lambda self, node, question: asyncio.sleep(0, [None]))],
     "D7": [Variant(module, "each_row", _each_row_unlocked) for module in (backfill, alter)],

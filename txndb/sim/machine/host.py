@@ -23,7 +23,7 @@ import msgspec
 
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
-from txndb.cluster.identity import SPOKEN
+from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
 from txndb.errors import TxndbError
@@ -250,7 +250,7 @@ class SimHost:
         self.moves = 0
         """How often its data directory was taken to another host."""
         self.locality: dict[str, str] = {}
-        self.speaks = SPOKEN
+        self.speaks = BINARY_VERSION
         """The newest cluster version that the program on it understands."""
         self._on_stop: dict[int, Callable[[], None]] = {}
         self._stop_key = 0
@@ -289,7 +289,7 @@ class SimHost:
     def wipe(self) -> None:
         """The machine lost everything it had: whatever starts here joins as a new member (rule P7)."""
         assert not self.alive
-        self.speaks = SPOKEN
+        self.speaks = BINARY_VERSION
         self.disk.wipe()
         self.store.wipe()
         self.damage, self.suspect = "", False

@@ -18,7 +18,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from txndb.cluster.identity import SPOKEN
+from txndb.cluster.identity import BINARY_VERSION
 from txndb.errors import TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.machine.cuts import CUTS
@@ -159,9 +159,9 @@ class Operator:
 
     async def _upgrade(self, rng: Random) -> None:
         """Restart some of the nodes that run an earlier release with this one."""
-        old = [host for host in self._hosts if host.speaks < SPOKEN]
+        old = [host for host in self._hosts if host.speaks < BINARY_VERSION]
         for host in rng.sample(old, rng.randint(min(1, len(old)), len(old))):
-            host.speaks = SPOKEN
+            host.speaks = BINARY_VERSION
             await self._stop_and_start(host, then_power=False)
 
     async def _stop_and_start(self, host: SimHost, *, then_power: bool) -> None:

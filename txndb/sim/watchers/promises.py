@@ -36,7 +36,7 @@ from txndb.ranges.command import (
     PrepareCommand,
 )
 from txndb.ranges.leaseholder import Handle, Leaseholder
-from txndb.ranges.outputs import Answer, Output, Swallowed
+from txndb.ranges.outputs import Answer, MergeApplied, Output
 from txndb.ranges.replica import QUIESCE_TICKS, Replica
 from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.moments import Moments
@@ -240,7 +240,7 @@ class WatchedReplica(Replica):
 
     def on_output(self, output: Output) -> None:
         """The replica wants something done: an answer to a read is a promise."""
-        if isinstance(output, Swallowed):
+        if isinstance(output, MergeApplied):
             self._promises.on_merge(self.range_id, output.right.range_id)
         if isinstance(output, Answer) and isinstance(output.response, api.Values | api.Rows):
             if self.leaseholder is not None:

@@ -47,7 +47,7 @@ def is_copied(target: Target, table: TableDesc) -> bool:
     )
 
 
-class Taking:
+class BackupJob:
     """Of one backup, whose manifest it fills."""
 
     def __init__(self, kv: KV, archive: Archive, backup: Manifest) -> None:

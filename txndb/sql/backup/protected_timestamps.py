@@ -20,7 +20,7 @@ from txndb.txn.run import run
 _ADDRESS_BYTES: Final = 16
 
 
-class Hold(msgspec.Struct, frozen=True):
+class ProtectedTimestamp(msgspec.Struct, frozen=True):
     """Versions from `at` on are kept, but for those of the tables `spared`."""
 
     at: Timestamp
@@ -32,10 +32,10 @@ class Hold(msgspec.Struct, frozen=True):
         return first is None or last is None or first[0] != last[0] or first[0] not in self.spared
 
 
-_decode: Final = msgspec.msgpack.Decoder(Hold).decode
+_decode: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
 
 
-async def read_holds(kv: KV) -> list[Hold]:
+async def read_holds(kv: KV) -> list[ProtectedTimestamp]:
     """Of all locations."""
     return [
         _decode(value) async for page in kv.snapshot().scan(HOLDS, prefix_end(HOLDS)) for _, value in page
@@ -49,7 +49,7 @@ class Holds:
         self._kv = kv
         self._prefix = HOLDS + hashlib.sha256(address.encode()).digest()[:_ADDRESS_BYTES]
 
-    async def add(self, hold: Hold) -> None:
+    async def add(self, hold: ProtectedTimestamp) -> None:
         async def write(txn: Txn) -> None:
             txn.put(self._prefix + hold.at.to_bytes(8, "big"), msgspec.msgpack.encode(hold))
             await txn.commit()

@@ -48,7 +48,7 @@ class _AsOf:
                 yield key, value
 
 
-class Restoring:
+class RestoreJob:
     """The state at `at`, which the last backup of the chain covers."""
 
     def __init__(self, archive: Archive, chain: list[Manifest], at: int) -> None:

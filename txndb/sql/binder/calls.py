@@ -15,14 +15,14 @@ from txndb.sql.binder.domains import domain_of
 from txndb.sql.binder.fields import field_at
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.binder.overloads import Overload, choose_overload, concrete_types, visible_functions
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROWID, FunctionDesc
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.functions.json_records import populated, populated_rows
 from txndb.sql.functions.scalar import function_exists, missing
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Each, MakeArray, Operand, SetCall, walk
+from txndb.sql.plan.expr import Call, Each, Expr, MakeArray, Operand, SetCall, walk
 from txndb.sql.types.casts import can_coerce, find_cast
 from txndb.sql.types.core import RECORD, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
@@ -31,13 +31,13 @@ from txndb.sql.types.nested.records import class_of
 class CallBinder(Protocol):
     """What this needs of the binder of expressions."""
 
-    st: Statement
+    st: BindContext
     applies: list[Any]
 
-    def bind(self, node: ast.Expr) -> Bound:
+    def bind(self, node: ast.Expr) -> Expr:
         """Bind one expression."""
 
-    def in_domain(self, value: Bound, domain_id: int) -> Bound:
+    def in_domain(self, value: Expr, domain_id: int) -> Expr:
         """The value, tested."""
 
 
@@ -65,7 +65,7 @@ def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = typ
 
 def bind_routine(
     binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None = None, *, procedure: bool = False
-) -> Bound | None:
+) -> Expr | None:
     """A call, a `SetCall` if it returns a set; None if it means a function of the system's. `defined`: the row that a
     column definition list asks for."""
     st = binder.st
@@ -109,16 +109,16 @@ def _call(
     node: ast.FunctionCall,
     function: FunctionDesc,
     found: Overload,
-    args: list[Bound],
+    args: list[Expr],
     defined: SqlType | None,
-) -> Bound:
+) -> Expr:
     st = binder.st
     given = list(zip(found.places, found.args, args, strict=True))
     for at, argument in enumerate(function.arguments):
         if argument.default is not None and at not in found.places:
             given.append((at, argument.type_oid, binder.bind(parse_expression(argument.default))))
     concrete = concrete_types([oid for _, oid, _ in given], [arg.type for *_, arg in given])
-    inputs: list[Bound] = []
+    inputs: list[Expr] = []
     for at, argument in enumerate(function.arguments):
         values = tuple(
             coerce(st, arg, concrete(oid), "a", position=node.pos) for place, oid, arg in given if place == at
@@ -146,7 +146,7 @@ def _call(
     return _as_set(call, node) if function.returns_set else call
 
 
-def _as_set(call: Bound, node: ast.FunctionCall) -> SetCall:
+def _as_set(call: Expr, node: ast.FunctionCall) -> SetCall:
     """Of a call that gives a list of rows of one column."""
     return SetCall(call.type, CATALOG_ROWS, (call,), ((call.type, node.name[-1]),), node.pos)
 
@@ -163,7 +163,7 @@ _POPULATING: Final = {
 }
 
 
-def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None) -> Bound:
+def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None) -> Expr:
     """json_populate_record and its kin."""
     name = node.name[-1]
     base, text = (binder.bind(arg) for arg in node.args)
@@ -188,7 +188,7 @@ def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | Non
     return _as_set(call if tested is row else Each(result, call, tested), node)
 
 
-def has_side_effects(exprs: Iterable[Bound]) -> bool:
+def has_side_effects(exprs: Iterable[Expr]) -> bool:
     """Whether they call a volatile function of the session or of a user. Hidden row ids do not count."""
     calls = (node for expr in exprs for node in walk(expr) if isinstance(node, Call))
     return any(call.volatility == "v" and call.needs == "session" and call.name != ROWID for call in calls)

@@ -8,16 +8,16 @@ from txndb.sql.binder.dml import BoundDml, DmlBinder, default_of
 from txndb.sql.binder.fk_relations import use_children, use_parents
 from txndb.sql.binder.from_clause import make_scan, over_columns
 from txndb.sql.binder.inheritance import levels_of, partition_condition
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
 from txndb.sql.catalog.inheritance import index_above, members_of, parents_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.plan.expr import Bound, Col, Const, columns_of, transform
-from txndb.sql.plan.physical import POLICY_CHECK, ConflictClause, ConstantRows, FamilyPlan, InsertPlan
+from txndb.sql.plan.expr import Col, Const, Expr, columns_of, transform
+from txndb.sql.plan.physical import POLICY_CHECK, ConflictClause, ConstantRows, InheritancePlan, InsertPlan
 from txndb.sql.types.core import TEXT
 
 
-def bind_members(st: Statement, bound: BoundDml) -> FamilyPlan:
+def bind_members(st: BindContext, bound: BoundDml) -> InheritancePlan:
     """For a statement that is bound against a stand-in."""
     table = table_of(st.catalog, bound.table.id)
     exprs = over_columns(st, bound.table, bound.columns)
@@ -28,10 +28,10 @@ def bind_members(st: Statement, bound: BoundDml) -> FamilyPlan:
     members = members_of(st.catalog, table)
     st.calls |= may_move or bound.conflict is not None or any(member.triggers for member in members)
     plans = {member.id: _member(st, bound, member) for member in members}
-    return FamilyPlan(table, levels, partition_condition(exprs, table), plans)
+    return InheritancePlan(table, levels, partition_condition(exprs, table), plans)
 
 
-def _member(st: Statement, bound: BoundDml, table: TableDesc) -> InsertPlan:
+def _member(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPlan:
     st.relations[table.id] = None
     if bound.kind != "DELETE":
         use_parents(st.catalog, table)
@@ -39,7 +39,7 @@ def _member(st: Statement, bound: BoundDml, table: TableDesc) -> InsertPlan:
         use_children(st.catalog, table)
     binder, cols = DmlBinder(st), make_scan(st, table, table.name).columns
     given = {c.name: col for c, col in zip(bound.table.columns, bound.columns, strict=True) if not c.hidden}
-    cells: list[Bound] = [Const(TEXT, None)] * table.next_position
+    cells: list[Expr] = [Const(TEXT, None)] * table.next_position
     for column in table.columns:
         if is_rowid(column):
             cells[column.position] = default_of(st, column)
@@ -61,10 +61,10 @@ def _member(st: Statement, bound: BoundDml, table: TableDesc) -> InsertPlan:
     )
 
 
-def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> Iterator[tuple[str, Bound]]:
+def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> Iterator[tuple[str, Expr]]:
     """Those of the table that is named, over a member's row: its triggers may have changed that."""
     own = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
-    same: dict[int, Bound] = {col.id: own[col.name] for col in bound.columns[:-2]}
+    same: dict[int, Expr] = {col.id: own[col.name] for col in bound.columns[:-2]}
     same[bound.columns[-2].id] = Const(bound.columns[-2].type, table.id)
     for name, test in bound.checks:
         if name.startswith(POLICY_CHECK):

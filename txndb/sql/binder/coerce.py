@@ -15,13 +15,13 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.binder.fields import all_fields, unless_null
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.functions import resolve
 from txndb.sql.functions.extensions import EXTENSION_NAMES
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Const, MakeArray, Param, Untyped
+from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
 from txndb.sql.types import format_text, parse_text
 from txndb.sql.types.casts import Cast, Context, can_coerce, cannot_cast, find_cast
 from txndb.sql.types.context import EvalContext
@@ -58,7 +58,7 @@ def type_display(type_: SqlType) -> str:
     return str(type_.base)
 
 
-def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, position: int = 0) -> Bound:
+def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, position: int = 0) -> Expr:
     """The expression as `target`; 42846 (42804 in assignments) if there is no cast in that context."""
     yield_point()
     source = expr.type
@@ -94,7 +94,7 @@ def coerce(st: Statement, expr: Bound, target: SqlType, context: str, *, positio
     return apply_cast(expr, target, found)
 
 
-def _note_moment(st: Statement, literal: Untyped, target: SqlType) -> None:
+def _note_moment(st: BindContext, literal: Untyped, target: SqlType) -> None:
     """In a text that is stored, a date or time keeps the meaning that it has now, for this session."""
     if st.moments is None and st.stars is None:
         return
@@ -106,14 +106,14 @@ def _note_moment(st: Statement, literal: Untyped, target: SqlType) -> None:
         st.stars[literal.position] = f"'{text}'"
 
 
-def _as_composite(st: Statement, row: Bound, target: SqlType, context: str, position: int) -> Bound:
+def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, position: int) -> Expr:
     """A row value of no named type, field by field."""
     wanted = fields_of(st.catalog, target)
 
     def refused(detail: str) -> SqlError:
         return sql_error("42846", f"cannot cast type record to {target}", detail=detail, position=position)
 
-    def field(value: Bound, type_: SqlType) -> Bound:
+    def field(value: Expr, type_: SqlType) -> Expr:
         if isinstance(value, Const | Param) and value.type.oid == TEXT.oid:
             value = coerce(st, value, type_.base, "e")  # ROW made text of what had no type
         if (
@@ -124,7 +124,7 @@ def _as_composite(st: Statement, row: Bound, target: SqlType, context: str, posi
             raise refused(f"Cannot cast type {value.type.base} to {type_.base}.")
         return coerce(st, value, type_, context, position=position)
 
-    def made(given: Bound) -> Bound:
+    def made(given: Expr) -> Expr:
         pairs = zip(all_fields(st, given), wanted, strict=True)
         return MakeArray(target, tuple(field(v, t) for (_, v), (_, t) in pairs), tuple(n for n, _ in wanted))
 
@@ -147,7 +147,7 @@ def _no_cast(source: SqlType, target: SqlType, context: str, position: int) -> E
     )
 
 
-def _coerce_unknown(st: Statement, expr: Bound, target: SqlType, context: str, position: int) -> Bound | None:
+def _coerce_unknown(st: BindContext, expr: Expr, target: SqlType, context: str, position: int) -> Expr | None:
     if isinstance(expr, Param):
         if expr.index < len(st.param_types):
             if st.param_types[expr.index] is None:
@@ -164,7 +164,7 @@ def _coerce_unknown(st: Statement, expr: Bound, target: SqlType, context: str, p
     return None
 
 
-def apply_cast(expr: Bound, target: SqlType, cast: Cast) -> Bound:
+def apply_cast(expr: Expr, target: SqlType, cast: Cast) -> Expr:
     """A cast as a call; evaluated now when it is of a constant and needs nothing."""
     if cast.fn is None:
         return retype(expr, target)
@@ -208,7 +208,7 @@ def _same(value: object) -> object:
     return value
 
 
-def retype(expr: Bound, target: SqlType) -> Bound:
+def retype(expr: Expr, target: SqlType) -> Expr:
     """The same value under another type."""
     if isinstance(expr, Const):
         return Const(target, expr.value)
@@ -217,7 +217,7 @@ def retype(expr: Bound, target: SqlType) -> Bound:
     return relabel(expr, target)
 
 
-def relabel(expr: Bound, target: SqlType) -> Call:
+def relabel(expr: Expr, target: SqlType) -> Call:
     """Make a cast that changes the type and leaves the value as it is."""
     return Call(target, f"relabel {target.oid}", (expr,), _same, "{0}", cast=True, never_null=True)
 
@@ -232,7 +232,7 @@ def common_type(types: Sequence[SqlType], what: str, *, position: int = 0) -> Sq
     return found.base if any(t.oid == UNKNOWN.oid for t in types) else found
 
 
-def unify(st: Statement, exprs: list[Bound], what: str, *, positions: Sequence[int] = ()) -> list[Bound]:
+def unify(st: BindContext, exprs: list[Expr], what: str, *, positions: Sequence[int] = ()) -> list[Expr]:
     """All expressions as their common type. `positions` are theirs: an error names the first that does not fit."""
     types = [e.type for e in exprs]
     target = TEXT
@@ -255,7 +255,7 @@ def _misfit(types: Sequence[SqlType], what: str, positions: Sequence[int]) -> in
     return 0
 
 
-def resolve_type_name(st: Statement, name: ast.TypeName) -> SqlType:
+def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
     """The type a statement spells; 42704 when there is none."""
     modifiers = [m.value for m in name.modifiers if isinstance(m, ast.Literal) and isinstance(m.value, int)]
     if len(modifiers) != len(name.modifiers):
@@ -284,7 +284,7 @@ def resolve_type_name(st: Statement, name: ast.TypeName) -> SqlType:
     return array_of(found.base).with_typmod(found.typmod) if name.array_dims else found
 
 
-def _stored_type(st: Statement, name: ast.TypeName) -> SqlType | None:
+def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
     """A user's type, or the one below a domain; the system's come first."""
     if name.parts[0] == "pg_catalog" or (len(name.parts) == 1 and is_type_name(name.name)):
         return None
@@ -307,14 +307,14 @@ def _stored_type(st: Statement, name: ast.TypeName) -> SqlType | None:
     return None
 
 
-def retyped(st: Statement, expr: Bound) -> Bound:
+def retyped(st: BindContext, expr: Expr) -> Expr:
     """A parameter that was without a type when it was bound, with the one that it has got since."""
     if isinstance(expr, Param) and expr.type.oid == UNKNOWN.oid and expr.index < len(st.param_types):
         return Param(st.param_types[expr.index] or expr.type, expr.index)
     return expr
 
 
-def coerce_anyhow(st: Statement, expr: Bound, target: SqlType) -> Bound:
+def coerce_explicitly(st: BindContext, expr: Expr, target: SqlType) -> Expr:
     """As PL/pgSQL assigns: by the cast for assignments, or else through the value's text."""
     source = expr.type
     if not can_coerce(source.oid, target.oid) and find_cast(source, target, "assignment") is None:

@@ -23,13 +23,13 @@ from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Case, Col, Const, MakeArray
+from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, MakeArray
 from txndb.sql.plan.logical import Filter, Logical, Project
 from txndb.sql.types.core import BOOL, INT8, array_of, row_type
 from txndb.sql.types.ordering import group_key
 
 
-class Trail:
+class SearchCycleColumns:
     """The further columns of one common table, whose own ones are called `names`."""
 
     def __init__(self, exprs: ExprBinder, table: ast.CommonTable, names: list[str]) -> None:
@@ -38,7 +38,7 @@ class Trail:
         self._own = names
         search, cycle = table.search, table.cycle
         self.names: list[str] = []
-        self._marks: list[Bound] = []
+        self._marks: list[Expr] = []
         if search is not None:
             self._check("search", search.by, [search.column], search.pos)
         if cycle is not None:
@@ -88,7 +88,7 @@ class Trail:
         """Either query with the further columns of its own rows."""
         own, parent = plan.columns[: len(self._own)], plan.columns[len(self._own) :]
         search, cycle = self._table.search, self._table.cycle
-        made: list[Bound] = []
+        made: list[Expr] = []
         if search is not None and search.depth_first:
             made.append(_path(parent[:1], self._row(own, search.by)))
         elif search is not None:
@@ -103,21 +103,21 @@ class Trail:
         columns = [self._st.new_col(expr.type, name) for expr, name in zip(made, self.names, strict=True)]
         return Project((*own, *columns), plan, (*own, *made))
 
-    def _row(self, own: Sequence[Col], by: Sequence[str], depth: Bound | None = None) -> Bound:
-        fields: dict[str, Bound] = {} if depth is None else {"*DEPTH*": depth}
+    def _row(self, own: Sequence[Col], by: Sequence[str], depth: Expr | None = None) -> Expr:
+        fields: dict[str, Expr] = {} if depth is None else {"*DEPTH*": depth}
         fields |= {name: own[self._own.index(name)] for name in by}
         return MakeArray(
             row_type((field.type, name) for name, field in fields.items()), tuple(fields.values())
         )
 
 
-def _path(before: tuple[Col, ...], row: Bound) -> Bound:
+def _path(before: tuple[Col, ...], row: Expr) -> Expr:
     if not before:
         return MakeArray(array_of(row.type), (row,))
     return Call(before[0].type, "longer path", (*before, row), lambda path, last: [*path, last])
 
 
-def _is_on(path: Col, row: Bound) -> Bound:
+def _is_on(path: Col, row: Expr) -> Expr:
     for field in row.children():
         fns.must_compare(field.type, 0)
     key: Any = group_key(row.type) or tuple

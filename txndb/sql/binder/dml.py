@@ -23,10 +23,10 @@ from txndb.sql.binder.fields import all_fields
 from txndb.sql.binder.fk_relations import use_children, use_parents
 from txndb.sql.binder.from_clause import bind_from, make_scan
 from txndb.sql.binder.functions import identity_value
-from txndb.sql.binder.inheritance import is_stand_in, partition_condition
+from txndb.sql.binder.inheritance import is_append_rel, partition_condition
 from txndb.sql.binder.inline_subqueries import all_inlined, inlined
 from txndb.sql.binder.queries import QueryBinder, expand_star, output_name
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.subscripts import with_part
 from txndb.sql.binder.targets import ChangeTarget
 from txndb.sql.catalog.acl.lists import INSERT, SELECT, UPDATE
@@ -41,7 +41,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Col, Const, MakeArray, columns_of, transform
+from txndb.sql.plan.expr import Call, Col, Const, Expr, MakeArray, columns_of, transform
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
 from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, row_type, type_by_oid
@@ -53,8 +53,8 @@ class Conflict(msgspec.Struct, frozen=True):
 
     arbiters: tuple[int, ...]
     update: bool
-    assignments: tuple[tuple[int, Bound], ...] = ()
-    condition: Bound | None = None
+    assignments: tuple[tuple[int, Expr], ...] = ()
+    condition: Expr | None = None
     excluded: tuple[Col, ...] = ()
 
 
@@ -65,13 +65,13 @@ class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     table: TableDesc
     input: Logical
     columns: tuple[Col, ...]
-    assignments: tuple[tuple[int, Bound], ...] = ()
-    checks: tuple[tuple[str, Bound], ...] = ()
-    generated: tuple[tuple[int, Bound], ...] = ()
+    assignments: tuple[tuple[int, Expr], ...] = ()
+    checks: tuple[tuple[str, Expr], ...] = ()
+    generated: tuple[tuple[int, Expr], ...] = ()
     conflict: Conflict | None = None
-    returning: tuple[Bound, ...] | None = None
+    returning: tuple[Expr, ...] | None = None
     names: tuple[str, ...] = ()
-    views: tuple[tuple[str, Bound], ...] = ()
+    views: tuple[tuple[str, Expr], ...] = ()
     actions: tuple[MergeAction, ...] = ()
 
 
@@ -80,7 +80,7 @@ def column_type(column: ColumnDesc) -> SqlType:
     return type_by_oid(column.type_oid).with_typmod(column.typmod)
 
 
-def assign(st: Statement, expr: Bound, column: ColumnDesc, position: int = 0) -> Bound:
+def assign(st: BindContext, expr: Expr, column: ColumnDesc, position: int = 0) -> Expr:
     """Coerce a value for a column, with PostgreSQL's message when it cannot be."""
     target = column_type(column)
     try:
@@ -109,7 +109,7 @@ def _next_rowid(context: Any, floor: int) -> int:
     return number
 
 
-def default_of(st: Statement, column: ColumnDesc) -> Bound:
+def default_of(st: BindContext, column: ColumnDesc) -> Expr:
     """A column's default value as an expression."""
     if is_rowid(column):
         st.has_effects = True
@@ -131,7 +131,7 @@ def default_of(st: Statement, column: ColumnDesc) -> Bound:
     return bind_default(st, column, parse_expression(text))
 
 
-def bind_default(st: Statement, column: ColumnDesc, expr: ast.Expr) -> Bound:
+def bind_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Expr:
     """An expression as a column's default value."""
     binder = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions")
     return assign(st, binder.bind(expr), column)
@@ -147,7 +147,7 @@ class DmlBinder:
 
     target: ChangeTarget
 
-    def __init__(self, st: Statement) -> None:
+    def __init__(self, st: BindContext) -> None:
         self.st = st
         self.queries = QueryBinder(st)
 
@@ -233,7 +233,7 @@ class DmlBinder:
         if any(isinstance(value, ast.FieldSelect) and value.field == "*" for value in body.rows[0]):
             body = replace(body, rows=tuple(tuple(self._written_out(row)) for row in body.rows))
         targets = self.insert_columns(node, len(body.rows[0]))
-        rows: list[tuple[Bound, ...]] = []
+        rows: list[tuple[Expr, ...]] = []
         for row in body.rows:
             if len(row) != len(body.rows[0]):
                 raise sql_error("42601", "VALUES lists must all be the same length", position=row[0].pos)
@@ -254,7 +254,7 @@ class DmlBinder:
 
     def values_row(
         self, node: ast.Insert, targets: list[ColumnDesc], row: Sequence[ast.Expr], exprs: ExprBinder
-    ) -> tuple[Bound, ...]:
+    ) -> tuple[Expr, ...]:
         """The stored row for one of VALUES."""
         self._check_width([value.pos for value in row], targets, node)
         for part, value in zip(node.parts, row, strict=False):
@@ -268,11 +268,11 @@ class DmlBinder:
         self,
         node: ast.Insert,
         targets: list[ColumnDesc],
-        values: Iterable[tuple[int, Bound, int]],
+        values: Iterable[tuple[int, Expr, int]],
         exprs: ExprBinder,
-    ) -> tuple[Bound, ...]:
+    ) -> tuple[Expr, ...]:
         """`values`: the number of a target, what it is given, and where that is written."""
-        given: dict[int, Bound] = {}
+        given: dict[int, Expr] = {}
         partly: set[int] = set()
         for at, value, place in values:
             column = targets[at]
@@ -286,7 +286,7 @@ class DmlBinder:
                 given[column.position] = assign(self.st, value, column, place)
         return self._stored(self.target.table, self._whole(given, partly))
 
-    def _default(self, column: ColumnDesc) -> Bound:
+    def _default(self, column: ColumnDesc) -> Expr:
         of_view = self.target.defaults.get(column.position)
         if of_view is not None:
             _takes_value(column, None)
@@ -305,10 +305,10 @@ class DmlBinder:
                 (0, ast.Alias("", tuple(column.name for column in targets[: len(places)])))
             )
 
-    def _stored(self, table: TableDesc, given: dict[int, Bound]) -> tuple[Bound, ...]:
+    def _stored(self, table: TableDesc, given: dict[int, Expr]) -> tuple[Expr, ...]:
         """One expression per position: what is given, else the default."""
         live = {c.position: c for c in table.columns}
-        row: list[Bound] = []
+        row: list[Expr] = []
         for position in range(table.next_position):
             column = live.get(position)
             if position in given:
@@ -469,9 +469,9 @@ class DmlBinder:
 
     def assignments(
         self, nodes: tuple[ast.Assignment, ...], exprs: ExprBinder, own: Scope
-    ) -> tuple[tuple[int, Bound], ...]:
+    ) -> tuple[tuple[int, Expr], ...]:
         """By position; `own` has the target's columns alone."""
-        made: dict[int, Bound] = {}
+        made: dict[int, Expr] = {}
         partly: set[int] = set()
         for node in nodes:
             _refuse_default(node.target, node.value)
@@ -507,7 +507,7 @@ class DmlBinder:
         self.target.needs(UPDATE, made)
         return tuple(self._whole(made, partly).items())
 
-    def _assigned(self, node: ast.Assignment, exprs: ExprBinder) -> Iterator[tuple[Bound | None, int]]:
+    def _assigned(self, node: ast.Assignment, exprs: ExprBinder) -> Iterator[tuple[Expr | None, int]]:
         """The value for each of its columns, None for DEFAULT, and where it is written."""
         given = node.value
         if not (node.multiple and isinstance(given, ast.ScalarSubquery)):
@@ -524,18 +524,18 @@ class DmlBinder:
         yield from ((field, given.pos) for _, field in all_fields(self.st, result))
 
     def _part(
-        self, column: ColumnDesc, target: ast.Expr, value: Bound, place: int, exprs: ExprBinder, old: Bound
-    ) -> Bound:
+        self, column: ColumnDesc, target: ast.Expr, value: Expr, place: int, exprs: ExprBinder, old: Expr
+    ) -> Expr:
         """The new value of a column of which an element, a slice or a field is assigned, maybe after others."""
 
-        def value_as(type_: SqlType) -> Bound:
+        def value_as(type_: SqlType) -> Expr:
             return assign(
                 self.st, value, ColumnDesc(column.position, column.name, type_.oid, type_.typmod), place
             )
 
         return with_part(exprs, target, old, value_as)
 
-    def _whole(self, values: dict[int, Bound], partly: set[int]) -> dict[int, Bound]:
+    def _whole(self, values: dict[int, Expr], partly: set[int]) -> dict[int, Expr]:
         """A domain judges a column when all its parts are assigned."""
         for position in sorted(partly):
             values[position] = assign(self.st, values[position], self.target.table.column_at(position))
@@ -543,13 +543,13 @@ class DmlBinder:
 
     # --- shared
 
-    def condition(self, node: ast.Expr, exprs: ExprBinder, what: str) -> Bound:
+    def condition(self, node: ast.Expr, exprs: ExprBinder, what: str) -> Expr:
         """One with its subqueries inside it."""
         return inlined(self.st, exprs.applies, exprs.bind_condition(node, what))
 
     def in_place(
-        self, exprs: ExprBinder, values: tuple[tuple[int, Bound], ...]
-    ) -> tuple[tuple[int, Bound], ...]:
+        self, exprs: ExprBinder, values: tuple[tuple[int, Expr], ...]
+    ) -> tuple[tuple[int, Expr], ...]:
         """Values by position, with their subqueries inside them."""
         made = all_inlined(self.st, exprs.applies, [value for _, value in values])
         return tuple(zip([position for position, _ in values], made, strict=True))
@@ -560,7 +560,7 @@ class DmlBinder:
         scope.add_table(alias, [n for n, _ in visible], [c for _, c in visible])
         return scope
 
-    def checks(self, table: TableDesc, columns: tuple[Col, ...]) -> tuple[tuple[str, Bound], ...]:
+    def checks(self, table: TableDesc, columns: tuple[Col, ...]) -> tuple[tuple[str, Expr], ...]:
         """The CHECK constraints over the table's columns."""
         if not table.checks and table.bound is None:
             return ()
@@ -576,10 +576,10 @@ class DmlBinder:
 
     def generated(
         self, table: TableDesc, columns: tuple[Col, ...], assigned: Collection[int] | None = None
-    ) -> tuple[tuple[int, Bound], ...]:
+    ) -> tuple[tuple[int, Expr], ...]:
         """What the generated columns hold, over the table's columns; those alone that depend on what is assigned."""
         found = [column for column in table.columns if column.generated is not None]
-        if not found or is_stand_in(table):
+        if not found or is_append_rel(table):
             return ()
         exprs = ExprBinder(
             self.st, self._scope(table, columns, table.name), no_rows, clause="column generation expressions"
@@ -602,11 +602,11 @@ class DmlBinder:
 
     def _returning(
         self, targets: tuple[ast.Target, ...], scope: Scope
-    ) -> tuple[tuple[Bound, ...] | None, tuple[str, ...]]:
+    ) -> tuple[tuple[Expr, ...] | None, tuple[str, ...]]:
         if not targets:
             return None, ()
         exprs = self.queries.exprs(scope, "RETURNING")
-        bound: list[Bound] = []
+        bound: list[Expr] = []
         names: list[str] = []
         for target in targets:
             if isinstance(target.expr, ast.Star):

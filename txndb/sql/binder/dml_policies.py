@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from txndb.sql.binder.dml import BoundDml, DmlBinder
 from txndb.sql.binder.policies import Policies
 from txndb.sql.catalog.acl.lists import LETTERS, SELECT
-from txndb.sql.plan.expr import And, Bound, Case, Const
+from txndb.sql.plan.expr import And, Case, Const, Expr
 from txndb.sql.plan.logical import Logical, Scan, transform_up
 from txndb.sql.plan.physical import POLICY_CHECK, MergeAction
 from txndb.sql.types.core import BOOL
@@ -28,7 +28,7 @@ def with_rights(binder: DmlBinder, bound: BoundDml) -> BoundDml:
 
 
 def _restricted(bound: BoundDml, policies: Policies, events: list[str], reading: list[str]) -> BoundDml:
-    def only_if(commands: list[str], *, new: bool, then: Bound | None = None) -> Bound:
+    def only_if(commands: list[str], *, new: bool, then: Expr | None = None) -> Expr:
         which = "new row" if new else "target row"
         tests = [t for one in commands for t in policies.tests(one, new=new and one != "SELECT", which=which)]
         passes = And(BOOL, tuple(tests)) if tests[1:] else tests[0]

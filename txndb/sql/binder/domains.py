@@ -12,11 +12,11 @@ from typing import Any, Protocol
 from txndb.errors import sql_error
 from txndb.sql.binder.definitions import parse_expression
 from txndb.sql.binder.fields import all_fields, unless_null
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Col, Each, Let, Operand, transform
+from txndb.sql.plan.expr import Call, Col, Each, Expr, Let, Operand, transform
 from txndb.sql.types.core import ROW_TYPES, SqlType, element_of, is_type_name, type_by_oid
 
 VALUE = "value"
@@ -25,11 +25,11 @@ VALUE = "value"
 class Binder(Protocol):
     """What this needs of the binder of expressions."""
 
-    def bind_condition(self, node: ast.Expr, what: str) -> Bound:
+    def bind_condition(self, node: ast.Expr, what: str) -> Expr:
         """Bind a boolean."""
 
 
-def find_domain(st: Statement, parts: Sequence[str], position: int = 1) -> TypeDesc | None:
+def find_domain(st: BindContext, parts: Sequence[str], position: int = 1) -> TypeDesc | None:
     """The domain of that name, if it is one's."""
     if len(parts) == 1 and is_type_name(parts[0]):
         return None
@@ -41,7 +41,7 @@ def find_domain(st: Statement, parts: Sequence[str], position: int = 1) -> TypeD
     return None
 
 
-def domain_of(st: Statement, node: ast.Expr, bound: Bound) -> int:
+def domain_of(st: BindContext, node: ast.Expr, bound: Expr) -> int:
     """The domain that an expression is cast to, or that its column has; 0 for none."""
     if isinstance(node, ast.Cast):
         domain = find_domain(st, node.type.parts, node.type.pos)
@@ -55,8 +55,8 @@ def base_type(domain: TypeDesc) -> SqlType:
 
 
 def bind_check(
-    st: Statement, text: ast.Expr, type_: SqlType, binder: Callable[[Scope], Binder], value: Bound
-) -> Bound:
+    st: BindContext, text: ast.Expr, type_: SqlType, binder: Callable[[Scope], Binder], value: Expr
+) -> Expr:
     """A domain's condition, with `value` where it says VALUE."""
     column = st.new_col(type_, VALUE)
     scope = Scope()
@@ -65,7 +65,7 @@ def bind_check(
     return transform(condition, lambda e: value if isinstance(e, Col) and e.id == column.id else None)
 
 
-def constrained(st: Statement, value: Bound, domain_id: int, binder: Callable[[Scope], Binder]) -> Bound:
+def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], Binder]) -> Expr:
     """The value, which fails where it breaks a domain's constraints: that given, of it or of its elements, or one of
     its fields."""
     if not domain_id and value.type.oid < ROW_TYPES:
@@ -91,7 +91,7 @@ def _first(value: Any, *_: Any) -> Any:
     return value
 
 
-def checked(st: Statement, value: Bound, domain: TypeDesc, binder: Callable[[Scope], Binder]) -> Bound:
+def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Scope], Binder]) -> Expr:
     """The value, which fails where it breaks the domain's constraints."""
     if not (domain.not_null or domain.checks):
         return value

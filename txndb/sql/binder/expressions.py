@@ -19,7 +19,7 @@ from txndb.sql.binder.argument_names import by_position
 from txndb.sql.binder.calls import bind_routine
 from txndb.sql.binder.coerce import (
     coerce,
-    coerce_anyhow,
+    coerce_explicitly,
     common_type,
     resolve_type_name,
     retyped,
@@ -32,7 +32,7 @@ from txndb.sql.binder.hypothetical import HYPOTHETICAL, as_counts
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.overloads import visible_functions
 from txndb.sql.binder.row_subqueries import RowQuery
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.srf import call_of
 from txndb.sql.binder.subqueries import outer_aggregate, where_reached, with_applies
 from txndb.sql.binder.subscripts import bind_access, root_of, with_part
@@ -46,12 +46,12 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import WithPart
 from txndb.sql.plan.expr import (
     And,
-    Bound,
     Call,
     Case,
     Coalesce,
     Col,
     Const,
+    Expr,
     Extreme,
     Grouping,
     InSet,
@@ -94,7 +94,7 @@ class ExprBinder:
 
     def __init__(
         self,
-        statement: Statement,
+        statement: BindContext,
         scope: Scope,
         bind_query: BindQuery,
         *,
@@ -108,9 +108,9 @@ class ExprBinder:
         self.aggregates_allowed = aggregates
         self.applies: list[tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]] = []
         """Subqueries met so far, to be put below what uses them."""
-        self.for_subqueries: dict[Col, Bound] = {}
+        self.for_subqueries: dict[Col, Expr] = {}
         """Aggregates of this query that are written in them, by the column they read."""
-        self.direct: list[Bound] = []
+        self.direct: list[Expr] = []
         """The arguments before WITHIN GROUP, which are computed for each row and must be the same in a group."""
         self.positions: dict[int, int] = {}
         """Column id -> where it was first named, for errors about grouping."""
@@ -123,7 +123,7 @@ class ExprBinder:
 
     # --- entry points
 
-    def bind(self, node: ast.Expr) -> Bound:
+    def bind(self, node: ast.Expr) -> Expr:
         """Bind one expression; a literal of unknown type stays unknown."""
         yield_point()
         try:
@@ -137,16 +137,16 @@ class ExprBinder:
                 error.position = node.pos
             raise
 
-    def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Bound:
+    def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Expr:
         """Bind and coerce (context i(mplicit), a(ssignment), e(xplicit))."""
         return coerce(self.st, self.bind(node), target, context, position=node.pos)
 
-    def bind_known(self, node: ast.Expr) -> Bound:
+    def bind_known(self, node: ast.Expr) -> Expr:
         """Bind; what is still unknown becomes text, as in PostgreSQL's target lists."""
         bound = self.bind(node)
         return coerce(self.st, bound, TEXT, "i") if bound.type.oid == UNKNOWN.oid else bound
 
-    def bind_condition(self, node: ast.Expr, what: str) -> Bound:
+    def bind_condition(self, node: ast.Expr, what: str) -> Expr:
         """Bind a boolean; 42804 otherwise."""
         bound = self.bind(node)
         if bound.type.oid == UNKNOWN.oid:
@@ -159,7 +159,7 @@ class ExprBinder:
             )
         return bound
 
-    def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Bound, bool, bool], ...]:
+    def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Expr, bool, bool], ...]:
         """The keys of an ORDER BY inside an expression: (key, descending, NULLs first)."""
         items = [sort_item(self, key) for key in keys]
         return tuple((item.expr, item.descending, item.nulls_first) for item in items)
@@ -172,13 +172,13 @@ class ExprBinder:
 
     # --- names
 
-    def _column(self, node: ast.ColumnRef) -> Bound:
+    def _column(self, node: ast.ColumnRef) -> Expr:
         try:
             return self._named_value(node)
         except SqlError as error:
             return self._computed_field(error, replace(node, parts=node.parts[:-1]), node.parts[-1])
 
-    def _computed_field(self, error: SqlError, row: ast.Expr, name: str) -> Bound:
+    def _computed_field(self, error: SqlError, row: ast.Expr, name: str) -> Expr:
         """`row.name` is `name(row)` where there is no such field; `error` if there is no such function either."""
         functions = (
             visible_functions(self.st, (name,)) if error.code == "42703" and row != ast.ColumnRef(()) else []
@@ -187,8 +187,8 @@ class ExprBinder:
             raise error
         return self.bind(ast.FunctionCall((name,), (row,), pos=row.pos))
 
-    def _named_value(self, node: ast.ColumnRef) -> Bound:
-        found: Bound
+    def _named_value(self, node: ast.ColumnRef) -> Expr:
+        found: Expr
         if (
             self.st.variables is not None and node.pos
         ):  # a kept expression, which has no positions, knows of none
@@ -201,7 +201,7 @@ class ExprBinder:
             self.positions.setdefault(found.id, node.pos)
         return found
 
-    def _star_value(self, node: ast.Star) -> Bound:
+    def _star_value(self, node: ast.Star) -> Expr:
         """`t.*` as one value is the row."""
         table = node.qualifier[-1] if node.qualifier else ""
         found = whole_row(self.st, self.scope, table)
@@ -209,7 +209,7 @@ class ExprBinder:
             raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
         return found
 
-    def _field(self, node: ast.FieldSelect) -> Bound:
+    def _field(self, node: ast.FieldSelect) -> Expr:
         """`(t).a` is `t.a`; other row values know their fields by their type."""
         base = node.base
         if isinstance(base, ast.ColumnRef) and len(base.parts) == 1 and not self.scope.lookup(base.parts):
@@ -226,17 +226,17 @@ class ExprBinder:
         except SqlError as error:
             return self._computed_field(error, base, node.field)
 
-    def _with_part(self, node: WithPart) -> Bound:
+    def _with_part(self, node: WithPart) -> Expr:
         old = self.bind(root_of(node.target))
-        return with_part(self, node.target, old, partial(coerce_anyhow, self.st, self.bind(node.value)))
+        return with_part(self, node.target, old, partial(coerce_explicitly, self.st, self.bind(node.value)))
 
-    def in_domain(self, value: Bound, domain_id: int) -> Bound:
+    def in_domain(self, value: Expr, domain_id: int) -> Expr:
         """The value, which fails where it breaks the constraints of that domain, or of those of its fields."""
         return constrained(
             self.st, value, domain_id, lambda scope: ExprBinder(self.st, scope, self.bind_query)
         )
 
-    def _lazily(self, bind: Callable[[], Bound]) -> Bound:
+    def _lazily(self, bind: Callable[[], Expr]) -> Expr:
         """An expression with branches: its subqueries have no effect unless they are reached."""
         st, first = self.st, len(self.applies)
         before, st.calls = st.calls, False
@@ -245,22 +245,22 @@ class ExprBinder:
         st.calls |= before
         return made
 
-    def _param(self, node: ast.Param) -> Bound:
+    def _param(self, node: ast.Param) -> Expr:
         return self.st.param(node.index, node.pos)
 
-    def _literal(self, node: ast.Literal) -> Bound:
+    def _literal(self, node: ast.Literal) -> Expr:
         return fns.literal(node)
 
     # --- operators
 
-    def _unary(self, node: ast.Unary) -> Bound:
+    def _unary(self, node: ast.Unary) -> Expr:
         if node.op == "-" and isinstance(node.arg, ast.Literal):
             negated = fns.negative_literal(node.arg)
             if negated is not None:
                 return negated
         return self.operator(node.op, None, self.bind(node.arg), node.pos)
 
-    def _binary(self, node: ast.Binary) -> Bound:
+    def _binary(self, node: ast.Binary) -> Expr:
         if node.op == "OVERLAPS":
             return self._overlaps(node)
         if isinstance(node.left, ast.RowExpr) and isinstance(node.right, ast.RowExpr):
@@ -270,8 +270,8 @@ class ExprBinder:
             return self._compared(node.op, pairs, node.pos)
         return self.operator(node.op, self.bind(node.left), self.bind(node.right), node.pos)
 
-    def _overlaps(self, node: ast.Binary) -> Bound:
-        args: list[Bound] = []
+    def _overlaps(self, node: ast.Binary) -> Expr:
+        args: list[Expr] = []
         for side, word in ((node.left, "left"), (node.right, "right")):
             if not isinstance(side, ast.RowExpr) or len(side.items) != 2:
                 message = f"wrong number of parameters on {word} side of OVERLAPS expression"
@@ -279,7 +279,7 @@ class ExprBinder:
             args += [self.bind(item) for item in side.items]
         return self.function("overlaps", args, node.pos)
 
-    def operator(self, name: str, left: Bound | None, right: Bound, position: int = 0) -> Bound:
+    def operator(self, name: str, left: Expr | None, right: Expr, position: int = 0) -> Expr:
         """An operator over bound arguments."""
         try:
             return fns.make_operator(self.st, name, left, right)
@@ -287,15 +287,15 @@ class ExprBinder:
             error.position = error.position or position
             raise
 
-    def _row_comparison(self, op: str, left: ast.RowExpr, right: ast.RowExpr, position: int) -> Bound:
+    def _row_comparison(self, op: str, left: ast.RowExpr, right: ast.RowExpr, position: int) -> Expr:
         ours, theirs = self.values_of(left), self.values_of(right)
         if len(ours) != len(theirs):
             raise sql_error("42601", "unequal number of entries in row expressions", position=position)
         return self._compared(op, list(zip(ours, theirs, strict=True)), position)
 
-    def values_of(self, row: ast.RowExpr) -> list[Bound]:
+    def values_of(self, row: ast.RowExpr) -> list[Expr]:
         """The items of a row, with stars written out."""
-        values: list[Bound] = []
+        values: list[Expr] = []
         for item in row.items:
             if isinstance(item, ast.FieldSelect) and item.field == "*":
                 values += [field for _, field in all_fields(self.st, self.bind(item.base))]
@@ -315,7 +315,7 @@ class ExprBinder:
             if len({column.name for column in columns}) == len(columns) > 0:
                 self.st.stars[star.pos] = star_text(columns)
 
-    def _compared(self, op: str, pairs: list[tuple[Bound, Bound]], position: int) -> Bound:
+    def _compared(self, op: str, pairs: list[tuple[Expr, Expr]], position: int) -> Expr:
         if not pairs:
             raise FeatureNotSupportedError("cannot compare rows of zero length", position=position)
         if op in ("=", "<>"):
@@ -332,16 +332,16 @@ class ExprBinder:
             result = Or(BOOL, (self.operator(strict, a, b, position), And(BOOL, (equal, result))))
         return result
 
-    def _bool_op(self, node: ast.BoolOp) -> Bound:
+    def _bool_op(self, node: ast.BoolOp) -> Expr:
         args = (self.bind_condition(a, node.op) for a in node.args)
         if node.op == "AND" and self.clause in ("WHERE", "JOIN conditions"):
             return And(BOOL, tuple(args))  # the planner puts the other conditions before the subqueries
         return self._lazily(lambda: (And if node.op == "AND" else Or)(BOOL, tuple(args)))
 
-    def _not(self, node: ast.Not) -> Bound:
+    def _not(self, node: ast.Not) -> Expr:
         return Not(BOOL, self.bind_condition(node.arg, "NOT"))
 
-    def _is_test(self, node: ast.IsTest) -> Bound:
+    def _is_test(self, node: ast.IsTest) -> Expr:
         if node.test != "NULL":
             arg = self.bind_condition(node.arg, f"IS {'NOT ' if node.negated else ''}{node.test}")
             return IsTest(BOOL, arg, node.test, node.negated)
@@ -357,7 +357,7 @@ class ExprBinder:
             return row_null_test(bound, node.negated)
         return IsTest(BOOL, bound, "NULL", node.negated)
 
-    def _is_distinct(self, node: ast.IsDistinct) -> Bound:
+    def _is_distinct(self, node: ast.IsDistinct) -> Expr:
         left, right = node.left, node.right
         if isinstance(left, ast.RowExpr) and isinstance(right, ast.RowExpr):
             equal = self._row_comparison("=", left, right, node.pos)
@@ -369,7 +369,7 @@ class ExprBinder:
             return tests[0]
         return And(BOOL, tests) if node.negated else Or(BOOL, tests)
 
-    def _like(self, node: ast.Like) -> Bound:
+    def _like(self, node: ast.Like) -> Expr:
         arg, pattern = self.bind(node.arg), self.bind(node.pattern)
         if node.kind == "SIMILAR TO":
             escape = self.bind(node.escape) if node.escape else None
@@ -381,20 +381,20 @@ class ExprBinder:
         op = ("!" if node.negated else "") + ("~~" if node.kind == "LIKE" else "~~*")
         return self.operator(op, arg, pattern, node.pos)
 
-    def _between(self, node: ast.Between) -> Bound:
+    def _between(self, node: ast.Between) -> Expr:
         arg, low, high = self.bind(node.arg), self.bind(node.low), self.bind(node.high)
-        inside: Bound = self._range(arg, low, high, node.pos)
+        inside: Expr = self._range(arg, low, high, node.pos)
         if node.symmetric:
             inside = Or(BOOL, (inside, self._range(arg, high, low, node.pos)))
         return Not(BOOL, inside) if node.negated else inside
 
-    def _range(self, arg: Bound, low: Bound, high: Bound, position: int) -> Bound:
+    def _range(self, arg: Expr, low: Expr, high: Expr, position: int) -> Expr:
         first = self.operator(">=", arg, low, position)
         return And(
             BOOL, (first, self.operator("<=", retyped(self.st, arg), retyped(self.st, high), position))
         )
 
-    def _in_list(self, node: ast.InList) -> Bound:
+    def _in_list(self, node: ast.InList) -> Expr:
         if isinstance(node.arg, ast.RowExpr):
             return self._row_in_list(node, node.arg)
         arg = self.bind(node.arg)
@@ -404,7 +404,7 @@ class ExprBinder:
         test = parts[0] if len(parts) == 1 else Or(BOOL, parts)
         return Not(BOOL, test) if node.negated else test
 
-    def _row_in_list(self, node: ast.InList, row: ast.RowExpr) -> Bound:
+    def _row_in_list(self, node: ast.InList, row: ast.RowExpr) -> Expr:
         parts = []
         for item in node.items:
             if not isinstance(item, ast.RowExpr):
@@ -445,23 +445,23 @@ class ExprBinder:
         self.applies.append((col, plan, kind, tuple(inner.outer.values())))
         return col
 
-    def _scalar_subquery(self, node: ast.ScalarSubquery) -> Bound:
+    def _scalar_subquery(self, node: ast.ScalarSubquery) -> Expr:
         return self.subquery(node.query, "scalar", node.pos)[1]
 
-    def _exists(self, node: ast.Exists) -> Bound:
+    def _exists(self, node: ast.Exists) -> Expr:
         return self.subquery(node.query, "exists")[1]
 
-    def _array_subquery(self, node: ast.ArraySubquery) -> Bound:
+    def _array_subquery(self, node: ast.ArraySubquery) -> Expr:
         plan, values = self.subquery(node.query, "array", node.pos)
         if not plan.columns[0].type.element:
             return values
         return Call(plan.columns[0].type.base, "array of arrays", (values,), accumulated)
 
-    def _in_subquery(self, node: ast.InSubquery) -> Bound:
+    def _in_subquery(self, node: ast.InSubquery) -> Expr:
         result = self._member("=", node.arg, node.query, node.pos)
         return Not(BOOL, result) if node.negated else result
 
-    def _member(self, op: str, left: ast.Expr, query: ast.Query, position: int) -> Bound:
+    def _member(self, op: str, left: ast.Expr, query: ast.Query, position: int) -> Expr:
         if isinstance(left, ast.RowExpr):
             return RowQuery(self, self.values_of(left), query, position).quantified(op, every=False)
         arg = self.bind(left)
@@ -495,7 +495,7 @@ class ExprBinder:
         project = Project((self.st.new_col(target, old.name),), plan, (coerce(self.st, old, target, "i"),))
         self.applies[-1] = (col, project, kind, outer)
 
-    def _quantified_subquery(self, node: ast.QuantifiedSubquery) -> Bound:
+    def _quantified_subquery(self, node: ast.QuantifiedSubquery) -> Expr:
         if (node.op, node.quantifier) == ("=", "ANY"):
             return self._member("=", node.left, node.query, node.pos)
         if (node.op, node.quantifier) == ("<>", "ALL"):
@@ -521,12 +521,12 @@ class ExprBinder:
         compare = partial(_with_only_field, fns.plain_callable(call))
         return Quantified(BOOL, call.args[0], members, compare, node.op, every)
 
-    def _quantified_array(self, node: ast.QuantifiedArray) -> Bound:
+    def _quantified_array(self, node: ast.QuantifiedArray) -> Expr:
         return self._quantify(
             node.op, self.bind(node.left), self.bind(node.array), node.quantifier == "ALL", node.pos
         )
 
-    def _quantify(self, op: str, left: Bound, array: Bound, every: bool, position: int) -> Bound:
+    def _quantify(self, op: str, left: Expr, array: Expr, every: bool, position: int) -> Expr:
         if array.type.oid == UNKNOWN.oid:
             base = left.type if left.type.oid != UNKNOWN.oid else TEXT
             array = coerce(self.st, array, array_of(base.base), "i", position=position)
@@ -539,7 +539,7 @@ class ExprBinder:
             array = coerce(self.st, array, array_of(call.args[1].type.base), "i", position=position)
         return Quantified(BOOL, call.args[0], array, fns.plain_callable(call), op, every)
 
-    def _element_test(self, op: str, left: Bound, element: Bound, position: int) -> Call:
+    def _element_test(self, op: str, left: Expr, element: Expr, position: int) -> Call:
         """The comparison that ANY or ALL makes with each element."""
         names = {"LIKE": "~~", "ILIKE": "~~*", "NOT LIKE": "!~~", "NOT ILIKE": "!~~*"}
         call = fns.without_time_zone(self.st, self.operator(names.get(op, op), left, element, position))
@@ -555,16 +555,16 @@ class ExprBinder:
 
     # --- constructors and conditionals
 
-    def _case(self, node: ast.Case) -> Bound:
+    def _case(self, node: ast.Case) -> Expr:
         return self._lazily(partial(self._branches, node))
 
-    def _branches(self, node: ast.Case) -> Bound:
+    def _branches(self, node: ast.Case) -> Expr:
         if node.operand is None:
             return self._searched_case(node, None)
         return _named(self.bind(node.operand), lambda operand: self._searched_case(node, operand))
 
-    def _searched_case(self, node: ast.Case, operand: Bound | None) -> Bound:
-        conditions: list[Bound] = []
+    def _searched_case(self, node: ast.Case, operand: Expr | None) -> Expr:
+        conditions: list[Expr] = []
         for when in node.whens:
             if operand is None:
                 conditions.append(self.bind_condition(when.condition, "CASE/WHEN"))
@@ -579,11 +579,11 @@ class ExprBinder:
         unified = unify(self.st, [otherwise, *results], "CASE", positions=places)
         return Case(unified[0].type, tuple(zip(conditions, unified[1:], strict=True)), unified[0])
 
-    def _cast(self, node: ast.Cast) -> Bound:
+    def _cast(self, node: ast.Cast) -> Expr:
         domain = find_domain(self.st, node.type.parts, node.type.pos)
         return self.in_domain(self._cast_value(node), domain.id if domain is not None else 0)
 
-    def _cast_value(self, node: ast.Cast) -> Bound:
+    def _cast_value(self, node: ast.Cast) -> Expr:
         target = resolve_type_name(self.st, node.type)
         element = element_of(target)
         if isinstance(node.arg, ast.ArrayExpr) and element is not None:
@@ -597,7 +597,7 @@ class ExprBinder:
             )
         return coerce(self.st, self.bind(node.arg), target, "e", position=node.pos)
 
-    def _collate(self, node: ast.Collate) -> Bound:
+    def _collate(self, node: ast.Collate) -> Expr:
         name = node.collation.name
         if name not in COLLATIONS:
             raise sql_error(
@@ -610,7 +610,7 @@ class ExprBinder:
             raise sql_error("42804", message, position=node.pos)
         return bound
 
-    def _array(self, node: ast.ArrayExpr) -> Bound:
+    def _array(self, node: ast.ArrayExpr) -> Expr:
         if not node.items:
             raise sql_error(
                 "42P18",
@@ -622,7 +622,7 @@ class ExprBinder:
         element = items[0].type
         return MakeArray(array_of(element.base) if element.category != "A" else element, tuple(items))
 
-    def _row(self, node: ast.RowExpr) -> Bound:
+    def _row(self, node: ast.RowExpr) -> Expr:
         items = [
             coerce(self.st, v, TEXT, "i") if v.type.oid == UNKNOWN.oid else v for v in self.values_of(node)
         ]
@@ -630,21 +630,21 @@ class ExprBinder:
         type_ = row_type(zip([item.type for item in items], names, strict=True))
         return MakeArray(type_, tuple(items))
 
-    def _default(self, node: ast.Default) -> Bound:
+    def _default(self, node: ast.Default) -> Expr:
         raise sql_error("42601", "DEFAULT is not allowed in this context", position=node.pos)
 
-    def _named_argument(self, node: ast.NamedArg) -> Bound:
+    def _named_argument(self, node: ast.NamedArg) -> Expr:
         raise FeatureNotSupportedError("named arguments are not supported", position=node.pos)
 
-    def _subscript(self, node: ast.Subscript | ast.Slice) -> Bound:
+    def _subscript(self, node: ast.Subscript | ast.Slice) -> Expr:
         return bind_access(self, node)
 
     # --- functions
 
-    def _value_function(self, node: ast.SqlValueFunction) -> Bound:
+    def _value_function(self, node: ast.SqlValueFunction) -> Expr:
         return fns.value_function(self.st, node)
 
-    def _function(self, node: ast.FunctionCall) -> Bound:
+    def _function(self, node: ast.FunctionCall) -> Expr:
         name = node.name[-1]
         special = _SPECIAL.get(name) if len(node.name) == 1 else None
         if special is not None:
@@ -689,12 +689,12 @@ class ExprBinder:
     def function(
         self,
         name: str,
-        args: Sequence[Bound],
+        args: Sequence[Expr],
         position: int = 0,
         schema: tuple[str, ...] = (),
         *,
         variadic: bool = False,
-    ) -> Bound:
+    ) -> Expr:
         """A function over bound arguments."""
         try:
             return fns.make_function(self.st, name, list(args), schema, variadic=variadic)
@@ -716,13 +716,13 @@ class ExprBinder:
                 f"set-returning functions are not allowed in {where}", position=node.pos
             )
 
-    def _set(self, node: ast.FunctionCall) -> Bound:
+    def _set(self, node: ast.FunctionCall) -> Expr:
         """A call that returns a set."""
         self._must_allow_sets(node)
         made = fns.bind_set(self.st, node, [self.bind(arg) for arg in node.args], node.pos)
         return call_of(*made, node.pos)
 
-    def _window_function(self, node: ast.FunctionCall) -> Bound:
+    def _window_function(self, node: ast.FunctionCall) -> Expr:
         if self._inside_aggregate:
             message = "aggregate function calls cannot contain window function calls"
             raise sql_error("42803", message, position=node.pos)
@@ -737,7 +737,7 @@ class ExprBinder:
         finally:
             self._inside_window = False
 
-    def applied(self, name: tuple[str, ...], args: Sequence[Bound]) -> Bound:
+    def applied(self, name: tuple[str, ...], args: Sequence[Expr]) -> Expr:
         """Any function, a user's too, over bound arguments."""
         scope, names = Scope(), list(map(str, range(len(args))))
         scope.add_table("", names, args)
@@ -747,7 +747,7 @@ class ExprBinder:
     def _probe(self) -> ExprBinder:
         return ExprBinder(self.st, self.scope, self.bind_query)
 
-    def _aggregate(self, node: ast.FunctionCall) -> Bound:
+    def _aggregate(self, node: ast.FunctionCall) -> Expr:
         if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
             return outer
         if self._inside_aggregate:
@@ -779,10 +779,10 @@ class ExprBinder:
             self._inside_aggregate = False
         return fns.make_aggregate(self.st, node, args, condition, order)
 
-    def _unified(self, nodes: Sequence[ast.Expr], what: str) -> list[Bound]:
+    def _unified(self, nodes: Sequence[ast.Expr], what: str) -> list[Expr]:
         return unify(self.st, [self.bind(n) for n in nodes], what, positions=[start_of(n) for n in nodes])
 
-    def _grouping(self, node: ast.FunctionCall) -> Bound:
+    def _grouping(self, node: ast.FunctionCall) -> Expr:
         if (outer := outer_aggregate(self.scope, node, self._probe)) is not None:
             return outer
         if not self.aggregates_allowed:
@@ -791,19 +791,19 @@ class ExprBinder:
             raise sql_error("42803", message, position=node.pos)
         return Grouping(INT4, tuple(self.bind(arg) for arg in node.args))
 
-    def _coalesce(self, node: ast.FunctionCall) -> Bound:
+    def _coalesce(self, node: ast.FunctionCall) -> Expr:
         return self._lazily(partial(self._first_known, node))
 
-    def _first_known(self, node: ast.FunctionCall) -> Bound:
+    def _first_known(self, node: ast.FunctionCall) -> Expr:
         args = self._unified(node.args, "COALESCE")
         return args[0] if len(args) == 1 else Coalesce(args[0].type, tuple(args))
 
-    def _nullif(self, node: ast.FunctionCall) -> Bound:
+    def _nullif(self, node: ast.FunctionCall) -> Expr:
         if len(node.args) != 2:
             raise sql_error("42601", "NULLIF requires two arguments", position=node.pos)
         first, right = self.bind(node.args[0]), self.bind(node.args[1])
 
-        def body(left: Bound) -> Bound:
+        def body(left: Expr) -> Expr:
             equal = self.operator("=", left, right, node.pos)
             value = left if left.type.kind == "record" else equal.children()[0]  # as the operator takes it
             if value.type.oid == network.CIDR:  # PostgreSQL compares it as INET
@@ -812,7 +812,7 @@ class ExprBinder:
 
         return _named(first, body)
 
-    def _extreme(self, node: ast.FunctionCall) -> Bound:
+    def _extreme(self, node: ast.FunctionCall) -> Expr:
         name = node.name[-1]
         args = self._unified(node.args, name.upper())
         probe = Col(args[0].type, -1)
@@ -825,7 +825,7 @@ def _with_only_field(compare: Callable[[Any, Any], Any], value: Any, row: tuple[
     return None if row[0] is None else compare(value, row[0])
 
 
-def _named(value: Bound, make: Callable[[Bound], Bound]) -> Bound:
+def _named(value: Expr, make: Callable[[Expr], Expr]) -> Expr:
     """What `make` gives of a value that it names several times."""
     if not is_volatile(value):
         return make(value)
@@ -861,7 +861,7 @@ def target_places(body: ast.QueryBody, width: int) -> list[int]:
     return places if len(places) == width else [body.pos] * width
 
 
-def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Bound | None = None) -> SortItem:
+def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Expr | None = None) -> SortItem:
     """A sort key with PostgreSQL's place for NULLs: last ascending, first descending."""
     if expr is None:
         expr = binder.bind_known(key.expr)
@@ -870,7 +870,7 @@ def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Bound | None = None) -
     return SortItem(expr, key.descending, nulls_first)
 
 
-def resolve_column(statement: Statement, scope: Scope, node: ast.ColumnRef) -> Bound:
+def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) -> Expr:
     """The column a name means, in this scope or an enclosing one (then a parameter)."""
     if len(node.parts) > 2 and not statement.has_schema(node.parts[-3]):
         raise _no_column(scope, node)
@@ -899,7 +899,7 @@ def resolve_column(statement: Statement, scope: Scope, node: ast.ColumnRef) -> B
     return row
 
 
-def whole_row(statement: Statement, scope: Scope, table: str) -> Bound | None:
+def whole_row(statement: BindContext, scope: Scope, table: str) -> Expr | None:
     """A table's name used as a value: its row. Of an outer join's missing side it is NULL, where that can be told."""
     chain: list[Scope] = []
     current: Scope | None = scope
@@ -927,14 +927,14 @@ def whole_row(statement: Statement, scope: Scope, table: str) -> Bound | None:
     return row
 
 
-def row_fields(expr: Bound) -> tuple[Bound, ...]:
+def row_fields(expr: Expr) -> tuple[Expr, ...]:
     """The fields of a row constructor or a table's row; () of any other expression."""
     if isinstance(expr, Case):
         expr = expr.otherwise
     return expr.items if isinstance(expr, MakeArray) and expr.type.kind == "record" else ()
 
 
-def _through(statement: Statement, chain: list[Scope], col: Bound) -> Bound:
+def _through(statement: BindContext, chain: list[Scope], col: Expr) -> Expr:
     """Seen from the innermost scope: the column itself, or the parameter it is handed down as."""
     if not chain:
         return col
@@ -971,7 +971,7 @@ def _no_column(scope: Scope, node: ast.ColumnRef) -> TxndbError:
     return sql_error("42703", f'column "{node.parts[0]}" does not exist', position=node.pos)
 
 
-_HANDLERS: dict[type, Callable[[ExprBinder, Any], Bound]] = {
+_HANDLERS: dict[type, Callable[[ExprBinder, Any], Expr]] = {
     ast.ColumnRef: ExprBinder._column,
     ast.Star: ExprBinder._star_value,
     ast.FieldSelect: ExprBinder._field,
@@ -1006,7 +1006,7 @@ _HANDLERS: dict[type, Callable[[ExprBinder, Any], Bound]] = {
     ast.SqlValueFunction: ExprBinder._value_function,
 }
 
-_SPECIAL: dict[str, Callable[[ExprBinder, ast.FunctionCall], Bound]] = {
+_SPECIAL: dict[str, Callable[[ExprBinder, ast.FunctionCall], Expr]] = {
     "coalesce": ExprBinder._coalesce,
     "grouping": ExprBinder._grouping,
     "nullif": ExprBinder._nullif,

@@ -7,29 +7,29 @@ from operator import itemgetter
 from typing import Any
 
 from txndb.errors import sql_error
-from txndb.sql.binder.scope import ScopeColumn, Statement
+from txndb.sql.binder.scope import BindContext, ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.rowtypes import fields_of, row_type_of
-from txndb.sql.plan.expr import Bound, Call, Case, Col, Const, IsTest, Let, MakeArray, Operand
+from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, Let, MakeArray, Operand
 from txndb.sql.plan.logical import Logical, Project
 from txndb.sql.types.core import BOOL, SqlType, row_type, type_owner
 from txndb.sql.types.nested.records import Record
 
 
-def field_at(row: Bound, at: int, type_: SqlType) -> Bound:
+def field_at(row: Expr, at: int, type_: SqlType) -> Expr:
     """A row value's field by its place."""
     if isinstance(row, MakeArray):
         return row.items[at]
     return Call(type_, f"field {at}", (row,), itemgetter(at), f"({{0}})[{at}]")
 
 
-def _depend(st: Statement, type_: SqlType) -> None:
+def _depend(st: BindContext, type_: SqlType) -> None:
     """A view that takes a row apart depends on its type."""
     if st.stars is not None and type_.category == "C":
         st.relations[type_owner(type_.oid)] = None
 
 
-def all_fields(st: Statement, row: Bound) -> list[tuple[str, Bound]]:
+def all_fields(st: BindContext, row: Expr) -> list[tuple[str, Expr]]:
     """A row value's fields with their names."""
     _depend(st, row.type)
     return [
@@ -37,7 +37,7 @@ def all_fields(st: Statement, row: Bound) -> list[tuple[str, Bound]]:
     ]
 
 
-def place_of_field(st: Statement, type_: SqlType, name: str, position: int) -> tuple[int, SqlType]:
+def place_of_field(st: BindContext, type_: SqlType, name: str, position: int) -> tuple[int, SqlType]:
     """Where the field of that name is, and its type; 42703, or 42809 for what has none."""
     if type_.kind != "record":
         message = f"column notation .{name} applied to type {type_.base}, which is not a composite type"
@@ -51,7 +51,7 @@ def place_of_field(st: Statement, type_: SqlType, name: str, position: int) -> t
     raise sql_error("42703", f'could not identify column "{name}" in record data type', position=position)
 
 
-def named_field(st: Statement, row: Bound, name: str, position: int = 0) -> Bound:
+def named_field(st: BindContext, row: Expr, name: str, position: int = 0) -> Expr:
     """`(row).name`."""
     return field_at(row, *place_of_field(st, row.type, name, position))
 
@@ -63,7 +63,7 @@ def with_field(made: type[Record], at: int, row: Record | None, value: Any) -> R
     return made(cells)
 
 
-def unless_null(value: Bound, make: Callable[[Bound], Bound]) -> Bound:
+def unless_null(value: Expr, make: Callable[[Expr], Expr]) -> Expr:
     """What `make` gives of a value that is evaluated once; NULL for NULL."""
     operand = Operand(value.type)
     made = make(operand)
@@ -79,13 +79,13 @@ def _none_null(row: Record | None) -> bool:
     return row is not None and all(field is not None for field in row)
 
 
-def row_null_test(row: Bound, negated: bool) -> Bound:
+def row_null_test(row: Expr, negated: bool) -> Expr:
     """`row IS [NOT] NULL`: one with some NULL fields is neither."""
     name, test = ("row is not null", _none_null) if negated else ("row is null", _all_null)
     return Call(BOOL, name, (row,), test, None, False)
 
 
-def type_of_row(st: Statement, columns: Sequence[ScopeColumn]) -> SqlType:
+def type_of_row(st: BindContext, columns: Sequence[ScopeColumn]) -> SqlType:
     """The type of the rows of a FROM item: that of a table, if they have just its columns."""
     origins = [st.origins.get(c.col.id) if isinstance(c.col, Col) else None for c in columns]
     table = st.catalog.by_id(origins[0][0]) if origins and origins[0] else None
@@ -96,9 +96,9 @@ def type_of_row(st: Statement, columns: Sequence[ScopeColumn]) -> SqlType:
     return row_type((c.col.type, c.name) for c in columns)
 
 
-def spread_rows(st: Statement, plan: Logical, names: list[str]) -> tuple[Logical, list[str]]:
+def spread_rows(st: BindContext, plan: Logical, names: list[str]) -> tuple[Logical, list[str]]:
     """The rows of functions in FROM, with a column for each field of the row values among them."""
-    made: list[tuple[str, Bound]] = []
+    made: list[tuple[str, Expr]] = []
     for name, column in zip(names, plan.columns, strict=True):
         made += all_fields(st, column) or [(name, column)]
     exprs = tuple(expr for _, expr in made)

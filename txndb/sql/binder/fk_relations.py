@@ -50,7 +50,7 @@ def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | N
         parent = left.pop()
         if parent.referenced_by:
             _use_partitions(catalog, parent)
-        if parent.referenced_above:
+        if parent.ancestor_is_referenced:
             left += parents_of(catalog, parent)
         for child_id in parent.referenced_by:
             child = catalog.by_id(child_id)

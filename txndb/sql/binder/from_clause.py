@@ -10,12 +10,12 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.definitions import parse_expression
 from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.inheritance import PROBES, as_family, is_family, levels_of, table_oid
+from txndb.sql.binder.inheritance import PROBES, expand_inheritance, is_family, levels_of, table_oid
 from txndb.sql.binder.joins import bind_join, joined, looks_back
 from txndb.sql.binder.policies import readable
 from txndb.sql.binder.recursion import bind_recursive, names_itself, reference
 from txndb.sql.binder.sampling import sampled
-from txndb.sql.binder.scope import Change, Common, Scope, ScopeColumn, Statement
+from txndb.sql.binder.scope import BindContext, Change, Cte, Scope, ScopeColumn
 from txndb.sql.binder.table_functions import bind_functions
 from txndb.sql.binder.views import bind_view
 from txndb.sql.catalog.acl.lists import SELECT
@@ -25,7 +25,7 @@ from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Col, Const
+from txndb.sql.plan.expr import Call, Col, Const, Expr
 from txndb.sql.plan.logical import (
     Filter,
     Limit,
@@ -44,7 +44,7 @@ from txndb.sql.types.core import BOOL, INT8, SqlType, type_by_oid
 class QueryBinder(Protocol):
     """What FROM needs of the query binder."""
 
-    st: Statement
+    st: BindContext
 
     def bind_query(self, query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
         """Bind a subquery."""
@@ -105,11 +105,11 @@ def _item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope 
 
 
 def _name_columns(
-    st: Statement,
+    st: BindContext,
     scope: Scope,
     alias: str,
     names: list[str],
-    cols: Sequence[Bound],
+    cols: Sequence[Expr],
     given: ast.Alias | None,
     position: int,
 ) -> None:
@@ -194,7 +194,7 @@ def _unpopulated(scan: Scan) -> Logical:
     return Limit(scan.columns, gate, None, None)  # no condition on rows is merged into it
 
 
-def _schema_of(st: Statement, relation: Relation | VirtualTable) -> str:
+def _schema_of(st: BindContext, relation: Relation | VirtualTable) -> str:
     if isinstance(relation, VirtualTable):
         return relation.schema
     schema = st.catalog.noting(None).by_id(relation.schema_id)  # it was noted by its name
@@ -215,11 +215,11 @@ def _sequence_row(binder: QueryBinder, sequence: SequenceDesc) -> tuple[Logical,
     return Project(columns, ValuesRows((), ((),)), exprs), names
 
 
-def named_scan(st: Statement, table: TableDesc, alias: str, *, only: bool) -> Scan:
+def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> Scan:
     """The rows that a table's name means."""
     if not is_family(table, only=only):
         return make_scan(st, table, alias)
-    scan = make_scan(st, as_family(table), alias)
+    scan = make_scan(st, expand_inheritance(table), alias)
     shared, members = {col.name: col for col in scan.columns[:-2]}, []
     for member in () if only else members_of(st.catalog, table):
         own = zip(member.columns, make_scan(st, member, "").columns, strict=True)
@@ -230,7 +230,7 @@ def named_scan(st: Statement, table: TableDesc, alias: str, *, only: bool) -> Sc
     return Scan(scan.columns, scan.table, alias, members=tuple(members), levels=levels, probes=probes)
 
 
-def make_scan(st: Statement, table: TableDesc, alias: str) -> Scan:
+def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
     """A scan of a stored table with fresh columns."""
     cols = [
         st.new_col(type_by_oid(c.type_oid).with_typmod(c.typmod), c.name, not c.not_null)
@@ -241,13 +241,13 @@ def make_scan(st: Statement, table: TableDesc, alias: str) -> Scan:
             st.origins[col.id] = (table.id, column.position + 1)
             st.domains[col.id] = column.domain_id
             use_type(st.catalog, column.type_oid)
-    held: tuple[tuple[Col, Bound], ...] = ()
+    held: tuple[tuple[Col, Expr], ...] = ()
     if any(column.hidden and column.generated is not None for column in table.columns):
         held = _held(st, table, cols)
     return Scan(tuple(cols), table, alias, expressions=held)
 
 
-def over_columns(st: Statement, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
+def over_columns(st: BindContext, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
     """What binds kept expressions over a scan of the table."""
     scope = Scope()
     visible = [(c.name, col) for c, col in zip(table.columns, cols, strict=True) if not c.hidden]
@@ -255,7 +255,7 @@ def over_columns(st: Statement, table: TableDesc, cols: Sequence[Col]) -> ExprBi
     return ExprBinder(st, scope, _no_rows, clause="index expressions")
 
 
-def _held(st: Statement, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Bound], ...]:
+def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Expr], ...]:
     """What the hidden columns of its indexes hold, over the table's columns."""
     binder = over_columns(st, table, cols)
     return tuple(
@@ -269,7 +269,7 @@ def _no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
     raise FeatureNotSupportedError("cannot use subquery in index expression", position=query.pos)
 
 
-def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common: Common) -> Logical:
+def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common: Cte) -> Logical:
     """A reference binds the common table's query anew, unless it is volatile."""
     cte = common.table
     recursion = next((r for r in binder.st.recursions if r.table is cte), None)
@@ -292,7 +292,7 @@ def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common:
     return plan
 
 
-def _common_rows(binder: QueryBinder, common: Common, position: int) -> tuple[Logical, list[str]]:
+def _common_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logical, list[str]]:
     """The common table's query, which sees only what was defined before it."""
     st, cte = binder.st, common.table
     if not isinstance(cte.query, ast.Query):
@@ -336,13 +336,13 @@ def bind_common(binder: QueryBinder, cte: ast.CommonTable, scope: Scope) -> tupl
             return bind_recursive(binder, cte, scope.beside())
         if cte.search or cte.cycle:
             raise sql_error("42601", "WITH query is not recursive", position=cte.pos)
-        assert isinstance(cte.query, ast.Query)  # see `Statement.define`
+        assert isinstance(cte.query, ast.Query)  # see `BindContext.define`
         return binder.bind_query(cte.query, scope.beside())
     finally:
         st.being_bound.pop()
 
 
-def plan_change(st: Statement, common: Common) -> Change:
+def plan_change(st: BindContext, common: Cte) -> Change:
     """The plan of a common table that changes data, made at the first use of its name."""
     if common.table.recursive and names_itself(common.table):
         message = f'recursive query "{common.table.name}" must not contain data-modifying statements'
@@ -361,7 +361,7 @@ def plan_change(st: Statement, common: Common) -> Change:
     return change
 
 
-def _changed_rows(binder: QueryBinder, common: Common, position: int) -> tuple[Logical, list[str]]:
+def _changed_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logical, list[str]]:
     """What a data change returns."""
     st, cte = binder.st, common.table
     change = plan_change(st, common)

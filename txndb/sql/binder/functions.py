@@ -13,13 +13,13 @@ from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.argument_names import by_position
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.virtual import CatalogFunction
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.srf import SETS, resolve_set
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Aggregate, Bound, Call, Const, InList, Untyped, columns_of
+from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Untyped, columns_of
 from txndb.sql.types import bits
 from txndb.sql.types.core import (
     BOOL,
@@ -51,7 +51,7 @@ def source_namespace() -> Mapping[str, Any]:
     return types.RUNTIME
 
 
-def literal(node: ast.Literal) -> Bound:
+def literal(node: ast.Literal) -> Expr:
     """A constant; integers are of the first of int4 and int8 they fit in, as in PostgreSQL."""
     value = node.value
     match node.kind:
@@ -69,7 +69,7 @@ def literal(node: ast.Literal) -> Bound:
     return Const(BIT, bits.parse(str(node.value)))
 
 
-def negative_literal(node: ast.Literal) -> Bound | None:
+def negative_literal(node: ast.Literal) -> Expr | None:
     """`-literal` as a constant, so that the smallest integers can be written."""
     if node.kind == "integer":
         assert isinstance(node.value, int)
@@ -83,7 +83,7 @@ def negative_literal(node: ast.Literal) -> Bound | None:
     return None
 
 
-def make_operator(st: Statement, name: str, left: Bound | None, right: Bound) -> Bound:
+def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) -> Expr:
     """The operator's call with its arguments coerced."""
     found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
     args = (right,) if left is None else (left, right)
@@ -105,7 +105,7 @@ def make_operator(st: Statement, name: str, left: Bound | None, right: Bound) ->
     )
 
 
-def without_time_zone(st: Statement, call: Bound) -> Bound:
+def without_time_zone(st: BindContext, call: Expr) -> Expr:
     """A comparison of a date or timestamp with a timestamptz as one of two timestamptz, which needs no session."""
     if not (
         isinstance(call, Call) and call.needs and call.type == BOOL and call.args[0].type.category == "D"
@@ -122,7 +122,7 @@ def plain_callable(call: Call) -> Callable[[Any, Any], Any]:
     return call.fn
 
 
-def binary_callable(st: Statement, call: Call) -> Callable[[Any, Any], Any]:
+def binary_callable(st: BindContext, call: Call) -> Callable[[Any, Any], Any]:
     """The operator as a function of two values of the operands' types (casts of the operands included)."""
     fn = plain_callable(call)
     casts = []
@@ -145,7 +145,7 @@ def plain_equality(type_: SqlType) -> bool:
     )
 
 
-def in_list(st: Statement, arg: Bound, items: list[Bound]) -> tuple[tuple[Bound, ...], list[Bound]]:
+def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, ...], list[Expr]]:
     """Tests for some of the items of `arg IN (items)`, and the others, each to be compared by "=".
 
     As in PostgreSQL several items without columns meet in one type, which `arg`, as it is, is compared with: by one
@@ -178,8 +178,8 @@ def _is_alike(one: SqlType, other: SqlType) -> bool:
 
 
 def make_function(
-    st: Statement, name: str, args: list[Bound], schema: tuple[str, ...], *, variadic: bool = False
-) -> Bound:
+    st: BindContext, name: str, args: list[Expr], schema: tuple[str, ...], *, variadic: bool = False
+) -> Expr:
     """The function's call with its arguments coerced."""
     if schema and schema[-1] not in ("pg_catalog", "public", "information_schema"):
         raise sql_error("3F000", f'schema "{schema[-1]}" does not exist')
@@ -206,7 +206,7 @@ def make_function(
     )
 
 
-def _catalog_call(st: Statement, name: str, args: list[Bound], found: Any) -> Bound:
+def _catalog_call(st: BindContext, name: str, args: list[Expr], found: Any) -> Expr:
     fn = found.fn
 
     def with_session(context: Any, *values: Any) -> Any:
@@ -226,7 +226,7 @@ def _catalog_call(st: Statement, name: str, args: list[Bound], found: Any) -> Bo
     return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
 
 
-def identity_value(st: Statement, sequence_id: int) -> Bound:
+def identity_value(st: BindContext, sequence_id: int) -> Expr:
     """The next one of an identity column, for which nobody needs a right on its sequence."""
     return _catalog_call(st, "nextval", [Const(type_by_oid(2205), sequence_id)], _IDENTITY)
 
@@ -236,7 +236,7 @@ _IDENTITY = CatalogFunction(
 )
 
 
-def value_function(st: Statement, node: ast.SqlValueFunction) -> Bound:
+def value_function(st: BindContext, node: ast.SqlValueFunction) -> Expr:
     """`current_timestamp` and its kin."""
     name = node.name
     if name in ("current_user", "user", "session_user", "current_role", "system_user"):
@@ -278,12 +278,12 @@ def _gather(rows: list[tuple[Any, ...]], *values: Any) -> list[tuple[Any, ...]]:
 
 
 def make_aggregate(
-    st: Statement,
+    st: BindContext,
     node: ast.FunctionCall,
-    args: list[Bound],
-    condition: Bound | None,
-    order: tuple[tuple[Bound, bool, bool], ...],
-) -> Bound:
+    args: list[Expr],
+    condition: Expr | None,
+    order: tuple[tuple[Expr, bool, bool], ...],
+) -> Expr:
     """An aggregate call."""
     name = node.name[-1]
     if not args and not node.star:
@@ -310,15 +310,15 @@ CATALOG_ROWS: Final = "catalog rows"
 """The executor's name for a set-returning catalogue function: its one argument is the list of rows."""
 
 
-def is_set_returning(st: Statement, name: str, count: int) -> bool:
+def is_set_returning(st: BindContext, name: str, count: int) -> bool:
     """Whether a call returns a set."""
     found = st.virtual.find_function(name, count)
     return name in SET_RETURNING if found is None else bool(found.columns)
 
 
 def catalog_rows(
-    st: Statement, name: str, args: list[Bound]
-) -> tuple[tuple[Bound, ...], list[tuple[SqlType, str]]] | None:
+    st: BindContext, name: str, args: list[Expr]
+) -> tuple[tuple[Expr, ...], list[tuple[SqlType, str]]] | None:
     """The argument and result columns of a set-returning catalogue function; None when it is another function."""
     found = st.virtual.find_function(name, len(args))
     if found is None or not found.columns:
@@ -337,8 +337,8 @@ Results = list[tuple[SqlType, str]]
 
 
 def defined_rows(
-    st: Statement, call: ast.FunctionCall, given: list[Bound], definitions: tuple[ast.ColumnType, ...]
-) -> tuple[str, tuple[Bound, ...], Results]:
+    st: BindContext, call: ast.FunctionCall, given: list[Expr], definitions: tuple[ast.ColumnType, ...]
+) -> tuple[str, tuple[Expr, ...], Results]:
     """A function that returns rows of the columns that the query defines, as `bind_set` gives others."""
     name = call.name[-1]
     if name not in ROW_FUNCTIONS or len(given) != 1:
@@ -351,8 +351,8 @@ def defined_rows(
 
 
 def bind_set(
-    st: Statement, call: ast.FunctionCall, given: list[Bound], position: int
-) -> tuple[str, tuple[Bound, ...], Results]:
+    st: BindContext, call: ast.FunctionCall, given: list[Expr], position: int
+) -> tuple[str, tuple[Expr, ...], Results]:
     """A set-returning function: the executor's name for it, its arguments and result columns."""
     name = call.name[-1]
     rows = catalog_rows(st, name, given)
@@ -362,8 +362,8 @@ def bind_set(
 
 
 def set_returning(
-    st: Statement, name: str, args: list[Bound], position: int
-) -> tuple[tuple[Bound, ...], list[tuple[SqlType, str]]]:
+    st: BindContext, name: str, args: list[Expr], position: int
+) -> tuple[tuple[Expr, ...], list[tuple[SqlType, str]]]:
     """A set-returning function's coerced arguments and result columns."""
     if name in ROW_FUNCTIONS:
         message = 'a column definition list is required for functions returning "record"'

@@ -9,13 +9,13 @@ from txndb.errors import sql_error
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.grouping_sets import group_by_sets
 from txndb.sql.binder.joins import PRESENT
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.plan.expr import (
     Aggregate,
-    Bound,
     Col,
     Const,
+    Expr,
     Grouping,
     Param,
     Places,
@@ -26,17 +26,17 @@ from txndb.sql.plan.expr import (
 )
 from txndb.sql.plan.logical import Aggregation, Apply, Barrier, Filter, Join, Logical, Project, Scan
 
-N = TypeVar("N", bound=Bound)
+N = TypeVar("N", bound=Expr)
 
 
 def group(
-    st: Statement,
+    st: BindContext,
     binder: ExprBinder,
     plan: Logical,
-    keys: list[Bound],
-    exprs: list[Bound],
+    keys: list[Expr],
+    exprs: list[Expr],
     sets: list[list[int]] | None = None,
-) -> tuple[Logical, list[Bound]]:
+) -> tuple[Logical, list[Expr]]:
     """Put the aggregation over `plan`; returns it and `exprs` rewritten over its columns. `sets`: the places of the
     keys that each grouping set has.
 
@@ -64,7 +64,7 @@ def group(
 
     key_places, aggregate_places = Places(keys), Places(aggregates)
 
-    def replace(node: Bound) -> Bound | None:
+    def replace(node: Expr) -> Expr | None:
         if isinstance(node, Aggregate):
             return aggregate_cols[aggregate_places[node]]
         if isinstance(node, Grouping):
@@ -91,7 +91,7 @@ def group(
     return binder.take_applies(made), rewritten[:count]
 
 
-def _refuse_missing_direct(binder: ExprBinder, keys: list[Bound], sets: list[list[int]]) -> None:
+def _refuse_missing_direct(binder: ExprBinder, keys: list[Expr], sets: list[list[int]]) -> None:
     for key in [node for arg in binder.direct for node in walk(arg) if node in keys]:
         if any(keys.index(key) not in held for held in sets):
             message = "an argument before WITHIN GROUP that some grouping sets lack is not supported"
@@ -100,7 +100,7 @@ def _refuse_missing_direct(binder: ExprBinder, keys: list[Bound], sets: list[lis
             )
 
 
-def _found(exprs: list[Bound], kind: type[N]) -> list[N]:
+def _found(exprs: list[Expr], kind: type[N]) -> list[N]:
     """The nodes of one kind, each once."""
     return _distinct(node for expr in exprs for node in walk(expr) if isinstance(node, kind))
 
@@ -111,20 +111,20 @@ def _distinct(exprs: Iterable[N]) -> list[N]:
     return [expr for expr in exprs if places.add(expr)]
 
 
-def _by_keys(st: Statement, plan: Logical, groups: list[Bound], aggregates: list[Aggregate]) -> Logical:
+def _by_keys(st: BindContext, plan: Logical, groups: list[Expr], aggregates: list[Aggregate]) -> Logical:
     key_cols = [k if isinstance(k, Col) else st.new_col(k.type, "key") for k in groups]
     aggregate_cols = [st.new_col(a.type, a.name) for a in aggregates]
     return Aggregation((*key_cols, *aggregate_cols), plan, tuple(groups), tuple(aggregates))
 
 
-def _check_groupings(groupings: list[Grouping], keys: list[Bound], binder: ExprBinder) -> None:
+def _check_groupings(groupings: list[Grouping], keys: list[Expr], binder: ExprBinder) -> None:
     for arg in [arg for grouping in groupings for arg in grouping.args if arg not in keys]:
         message = "arguments to GROUPING must be grouping expressions of the associated query level"
         place = min((binder.positions.get(column, 0) for column in columns_of(arg)), default=0)
         raise sql_error("42803", message, position=place)
 
 
-def _computed_once(st: Statement, plan: Logical, keys: list[Bound]) -> tuple[Logical, list[Bound]]:
+def _computed_once(st: BindContext, plan: Logical, keys: list[Expr]) -> tuple[Logical, list[Expr]]:
     """Volatile keys as columns made below the aggregation, which looks at its keys more than once."""
     made = {i: st.new_col(key.type, "key") for i, key in enumerate(keys) if is_volatile(key)}
     if not made:
@@ -134,7 +134,7 @@ def _computed_once(st: Statement, plan: Logical, keys: list[Bound]) -> tuple[Log
     return plan, [made.get(i, key) for i, key in enumerate(keys)]
 
 
-def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Bound], exprs: list[Bound]) -> Logical:
+def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Expr], exprs: list[Expr]) -> Logical:
     inside: set[int] = set()
     for key in keys:
         inside |= columns_of(key).keys()
@@ -154,9 +154,7 @@ def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Bound], exprs: 
     return plan
 
 
-def _dependent_columns(
-    plan: Logical, keys: list[Bound], exprs: list[Bound], binder: ExprBinder
-) -> list[Bound]:
+def _dependent_columns(plan: Logical, keys: list[Expr], exprs: list[Expr], binder: ExprBinder) -> list[Expr]:
     """Columns used outside aggregates of tables whose whole primary key is grouped by (they depend on it)."""
     key_ids = {k.id for k in keys if isinstance(k, Col)}
     allowed: set[int] = set()
@@ -169,9 +167,9 @@ def _dependent_columns(
             allowed |= {c.id for c in scan.columns}
     if not allowed:
         return []
-    extra: dict[int, Bound] = {}
+    extra: dict[int, Expr] = {}
 
-    def visit(node: Bound) -> None:
+    def visit(node: Expr) -> None:
         if isinstance(node, Aggregate) or node in keys:
             return
         if isinstance(node, Col) and node.id in allowed:
@@ -199,7 +197,7 @@ def _scans(plan: Logical) -> list[Scan]:
     return []
 
 
-def _check_grouped(expr: Bound, known: set[int], binder: ExprBinder, plan: Logical) -> None:
+def _check_grouped(expr: Expr, known: set[int], binder: ExprBinder, plan: Logical) -> None:
     for col_id, col in columns_of(expr).items():
         if col_id in known:
             continue

@@ -11,9 +11,9 @@ from itertools import chain, combinations, product
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Aggregate, Bound, Col, Const, Grouping
+from txndb.sql.plan.expr import Aggregate, Col, Const, Expr, Grouping
 from txndb.sql.plan.logical import Aggregation, Logical, Project, Shared, is_volatile_plan, set_operation
 from txndb.sql.types.core import INT4
 
@@ -64,9 +64,9 @@ def _ways(item: ast.Expr) -> list[Keys]:
 
 
 def group_by_sets(
-    st: Statement,
+    st: BindContext,
     plan: Logical,
-    keys: Sequence[Bound],
+    keys: Sequence[Expr],
     aggregates: tuple[Aggregate, ...],
     groupings: Sequence[Grouping],
     sets: Sequence[Sequence[int]],
@@ -81,7 +81,7 @@ def group_by_sets(
         own = {place: _column(st, keys[place]) for place in held}
         made = [st.new_col(aggregate.type, aggregate.name) for aggregate in aggregates]
         grouped = Aggregation((*own.values(), *made), plan, tuple(keys[place] for place in own), aggregates)
-        exprs: list[Bound] = [own.get(at) or Const(key.type, None) for at, key in enumerate(keys)]
+        exprs: list[Expr] = [own.get(at) or Const(key.type, None) for at, key in enumerate(keys)]
         exprs += made
         exprs += [Const(INT4, _bits(grouping, keys, held)) for grouping in groupings]
         columns = tuple(st.new_col(expr.type, getattr(expr, "name", "")) for expr in exprs)
@@ -89,11 +89,11 @@ def group_by_sets(
     return set_operation(tuple(st.new_col(c.type, c.name) for c in columns), "UNION", True, inputs)
 
 
-def _column(st: Statement, key: Bound) -> Col:
+def _column(st: BindContext, key: Expr) -> Col:
     return key if isinstance(key, Col) else st.new_col(key.type, "key")
 
 
-def _bits(grouping: Grouping, keys: Sequence[Bound], held: Sequence[int]) -> int:
+def _bits(grouping: Grouping, keys: Sequence[Expr], held: Sequence[int]) -> int:
     """One bit an argument, 1 where the way does not have it."""
     bits = 0
     for arg in grouping.args:

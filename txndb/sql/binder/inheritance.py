@@ -1,7 +1,7 @@
 """A table with all below it, as one relation.
 
-Statements are bound against a stand-in (`as_family`): the table's columns, and two that say where a row is. The scan
-stays one through all rules, and becomes one for each member when operators are chosen (`appending`).
+Statements are bound against a stand-in (`expand_inheritance`): the table's columns, and two that say where a row is.
+The scan stays one through all rules, and becomes one for each member when operators are chosen (`appending`).
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.scope import ScopeColumn
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import ancestors_of, family_of, shown_columns
-from txndb.sql.catalog.partition_bounds import Division, division_of
-from txndb.sql.plan.expr import And, Bound, Call, Case, Col, Const, IsTest
-from txndb.sql.plan.logical import Level
+from txndb.sql.catalog.partition_bounds import PartitionBounds, division_of
+from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest
+from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import BOOL, RECORD, type_by_oid
 
 TABLEOID: Final = "tableoid"
@@ -33,7 +33,7 @@ def is_family(table: TableDesc, *, only: bool) -> bool:
     return bool(table.strategy or (table.child_ids and not only))
 
 
-def as_family(table: TableDesc) -> TableDesc:
+def expand_inheritance(table: TableDesc) -> TableDesc:
     """The stand-in. Its last columns are the id of a row's table, and the row as that stores it."""
     at = table.next_position
     place = (
@@ -50,14 +50,14 @@ def as_family(table: TableDesc) -> TableDesc:
     )
 
 
-def is_stand_in(table: TableDesc) -> bool:
+def is_append_rel(table: TableDesc) -> bool:
     return table.columns[-1].type_oid == RECORD.oid
 
 
 def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
     """The system column; NULL on the empty side of an outer join."""
-    value: Bound
-    if is_stand_in(table):
+    value: Expr
+    if is_append_rel(table):
         value = cols[-2]
     else:
         first = table.primary.columns[0]
@@ -66,22 +66,22 @@ def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
     return ScopeColumn(TABLEOID, alias, value, starred=False, listed=False)
 
 
-def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Bound, ...]:
+def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Expr, ...]:
     """Over the columns of any of its family."""
     return tuple(exprs.bind_known(parse_expression(part.expression)) for part in table.partition_key)
 
 
-def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, Level]:
+def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:
     """Of the partitioned tables from this one down, by id."""
     catalog = exprs.st.catalog
     return {
-        one.id: Level(one, division_of(catalog, one), partition_key(exprs, one))
+        one.id: PartitionLevel(one, division_of(catalog, one), partition_key(exprs, one))
         for one in family_of(catalog, table)
         if one.strategy
     }
 
 
-def partition_condition(exprs: ExprBinder, table: TableDesc) -> Bound:
+def partition_condition(exprs: ExprBinder, table: TableDesc) -> Expr:
     """Whether a row is this table's at every level above it. Never NULL."""
     catalog, tests = exprs.st.catalog, []
     for parent in ancestors_of(catalog, table):
@@ -91,5 +91,5 @@ def partition_condition(exprs: ExprBinder, table: TableDesc) -> Bound:
     return And(BOOL, tuple(tests)) if len(tests) > 1 else tests[0] if tests else Const(BOOL, True)
 
 
-def _takes(division: Division, table_id: int, *key: Any) -> bool:
+def _takes(division: PartitionBounds, table_id: int, *key: Any) -> bool:
     return division.find(key) == table_id

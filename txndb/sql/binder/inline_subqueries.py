@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from txndb.sql.binder.scope import Statement
-from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, transform
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, transform
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.core import RECORD
 
@@ -19,7 +19,7 @@ from txndb.sql.types.core import RECORD
 class InlineQuery:
     """Called by the compiled expression with the statement's parameters and the outer columns that it reads."""
 
-    def __init__(self, plan: Logical, kind: str, outer: Sequence[int], st: Statement) -> None:
+    def __init__(self, plan: Logical, kind: str, outer: Sequence[int], st: BindContext) -> None:
         self.plan = plan
         self.kind = kind
         self.outer = outer
@@ -36,11 +36,11 @@ _PARAMETERS: Final = Call(RECORD, "parameters", (), tuple, "p", False, "v", "ses
 """All of the statement's, by their name in generated functions. Volatile, so that no rule moves or copies it."""
 
 
-def inlined(st: Statement, applies: list[Any], expr: Bound, first: int = 0) -> Bound:
+def inlined(st: BindContext, applies: list[Any], expr: Expr, first: int = 0) -> Expr:
     """The expression with the subqueries of `applies`, from `first` on, inside it; they are taken out of the list."""
-    made: dict[int, Bound] = {}
+    made: dict[int, Expr] = {}
 
-    def put_in(node: Bound) -> Bound | None:
+    def put_in(node: Expr) -> Expr | None:
         return made.get(node.id) if isinstance(node, Col) else None
 
     for col, plan, kind, outer in applies[first:]:
@@ -52,6 +52,6 @@ def inlined(st: Statement, applies: list[Any], expr: Bound, first: int = 0) -> B
     return transform(expr, put_in) if made else expr
 
 
-def all_inlined(st: Statement, applies: list[Any], exprs: Sequence[Bound]) -> tuple[Bound, ...]:
+def all_inlined(st: BindContext, applies: list[Any], exprs: Sequence[Expr]) -> tuple[Expr, ...]:
     """`inlined` for several that share their subqueries."""
     return inlined(st, applies, MakeArray(RECORD, tuple(exprs))).children() if applies else tuple(exprs)

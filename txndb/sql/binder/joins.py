@@ -12,10 +12,10 @@ from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.inline_subqueries import inlined
-from txndb.sql.binder.scope import Scope, ScopeColumn, Statement
+from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
 from txndb.sql.binder.subqueries import where_reached
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Coalesce, Col, Const, Param, transform
+from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, Param, transform
 from txndb.sql.plan.logical import Apply, Filter, Join, JoinKind, Logical, Project, Scan, is_volatile_plan
 from txndb.sql.types.core import BOOL
 
@@ -27,7 +27,7 @@ BindItem = Callable[[ast.FromItem, Scope, Scope | None], Logical]
 class QueryBinder(Protocol):
     """What this needs of the query binder."""
 
-    st: Statement
+    st: BindContext
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
         """A binder of expressions."""
@@ -66,7 +66,7 @@ def bind_join(
     return joined(binder.st, kind, left, right, conditions, lateral), names
 
 
-def marked(st: Statement, side: Logical, names: Scope) -> Logical:
+def marked(st: BindContext, side: Logical, names: Scope) -> Logical:
     """A side that may be missing, with a column that tells its absence from a row of NULLs."""
     unmarked = [table for table in names.tables if table not in names.marks]
     if not unmarked:
@@ -81,14 +81,14 @@ def marked(st: Statement, side: Logical, names: Scope) -> Logical:
 
 
 def joined(
-    st: Statement, kind: JoinKind, left: Logical, right: Logical, conditions: list[Bound], lateral: Scope
+    st: BindContext, kind: JoinKind, left: Logical, right: Logical, conditions: list[Expr], lateral: Scope
 ) -> Logical:
     """A join, or the right side for each left row if it has read something through `lateral`."""
     columns = (*left.columns, *right.columns)
     if not lateral.outer:
         return Join(columns, kind, left, right, tuple(conditions))
 
-    def of_left(node: Bound) -> Param | None:
+    def of_left(node: Expr) -> Param | None:
         return lateral.handed_down(st, node) if isinstance(node, Col) and node in left.columns else None
 
     if conditions:
@@ -99,8 +99,8 @@ def joined(
 
 
 def _with_subqueries(
-    exprs: ExprBinder, left: Logical, right: Logical, condition: Bound
-) -> tuple[Logical, Logical, Bound]:
+    exprs: ExprBinder, left: Logical, right: Logical, condition: Expr
+) -> tuple[Logical, Logical, Expr]:
     """An outer join's condition cannot be tested above it. A subquery that reads one side runs for the rows of that
     side; one that reads both runs inside the condition."""
     condition = where_reached(exprs, condition, 0)
@@ -117,7 +117,7 @@ def _with_subqueries(
     return sides[0], sides[1], inlined(exprs.st, of_both, condition)
 
 
-def _merge_columns(st: Statement, item: ast.Join, left: Scope, right: Scope, names: Scope) -> list[Bound]:
+def _merge_columns(st: BindContext, item: ast.Join, left: Scope, right: Scope, names: Scope) -> list[Expr]:
     """The equalities of USING or NATURAL; the merged columns become the first of `names`."""
     using = item.using
     if item.natural:
@@ -138,7 +138,7 @@ def _merge_columns(st: Statement, item: ast.Join, left: Scope, right: Scope, nam
     return conditions
 
 
-def _take_name(side: Scope, name: str, word: str) -> Bound:
+def _take_name(side: Scope, name: str, word: str) -> Expr:
     """A column of USING, which is known by its table only from now on."""
     found = side.lookup((name,))
     if not found:
@@ -149,7 +149,7 @@ def _take_name(side: Scope, name: str, word: str) -> Bound:
     return found[0].read()
 
 
-def _merged(kind: str, left: Bound, right: Bound) -> Bound:
+def _merged(kind: str, left: Expr, right: Expr) -> Expr:
     if kind == "FULL":
         return Coalesce(left.type, (left, right))
     if kind == "RIGHT" or (kind == "INNER" and not isinstance(left, Col) and isinstance(right, Col)):

@@ -8,11 +8,11 @@ from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.dml import BoundDml, DmlBinder
 from txndb.sql.binder.fk_relations import use_children, use_parents
 from txndb.sql.binder.from_clause import bind_from
-from txndb.sql.binder.inheritance import is_stand_in
+from txndb.sql.binder.inheritance import is_append_rel
 from txndb.sql.binder.scope import Scope
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Col, IsTest
+from txndb.sql.plan.expr import Col, Expr, IsTest
 from txndb.sql.plan.logical import Join, JoinKind
 from txndb.sql.plan.physical import MergeAction
 from txndb.sql.types.core import BOOL
@@ -35,7 +35,7 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
     on = binder.condition(node.on, queries.exprs(both, "JOIN conditions"), "JOIN/ON")
     kind: JoinKind = "INNER" if all(when.matched for when in node.whens) else "LEFT"
     key = rows.columns[table.columns.index(table.column_at(table.primary.columns[0]))]
-    if is_stand_in(table):
+    if is_append_rel(table):
         key = rows.columns[-2]
     actions = tuple(_action(binder, when, both if when.matched else source, own, key) for when in node.whens)
     use_parents(st.catalog, table)
@@ -62,7 +62,7 @@ def _check_clauses(node: ast.Merge) -> None:
 
 def _action(binder: DmlBinder, when: ast.MergeWhen, scope: Scope, own: Scope, key: Col) -> MergeAction:
     exprs = binder.queries.exprs(scope, "MERGE")
-    conditions: tuple[Bound, ...] = (IsTest(BOOL, key, "NULL", when.matched),)
+    conditions: tuple[Expr, ...] = (IsTest(BOOL, key, "NULL", when.matched),)
     if when.condition is not None:
         conditions += (binder.condition(when.condition, exprs, "WHEN"),)
     match when.action:

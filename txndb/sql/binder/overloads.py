@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from txndb.errors import TxndbError, sql_error
 from txndb.sql import functions as builtin
 from txndb.sql.binder.functions import SET_RETURNING, set_returning
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, FunctionDesc
 from txndb.sql.functions import function_exists, resolve
 from txndb.sql.functions.registry import FUNCTIONS
@@ -44,7 +44,7 @@ class Overload(NamedTuple):
 
 
 def visible_functions(
-    st: Statement, parts: Sequence[str], position: int = 1
+    st: BindContext, parts: Sequence[str], position: int = 1
 ) -> list[tuple[int, FunctionDesc]]:
     """The functions that a name may mean, each with the place of its schema in the path."""
     found = st.catalog.overloads(st.info.database_id, parts[-1])
@@ -93,7 +93,7 @@ def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: 
     return Overload(function, tuple(declared[at].type_oid for at in places), places, False, rank)
 
 
-def _built_in(st: Statement, call: ast.FunctionCall, actual: list[SqlType]) -> tuple[int, ...] | None:
+def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) -> tuple[int, ...] | None:
     """The types that the system's function of that name would take."""
     name = call.name[-1]
     found = st.virtual.find_function(name, len(actual))
@@ -113,7 +113,7 @@ def _built_in(st: Statement, call: ast.FunctionCall, actual: list[SqlType]) -> t
 
 
 def choose_overload(
-    st: Statement, call: ast.FunctionCall, actual: list[SqlType], domains: Sequence[int]
+    st: BindContext, call: ast.FunctionCall, actual: list[SqlType], domains: Sequence[int]
 ) -> Overload | None:
     """The function that a call means; None if none fits, 42725 if several do. `domains`: of the arguments, where that
     is known."""

@@ -16,7 +16,7 @@ from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.inheritance import table_oid
 from txndb.sql.binder.inline_subqueries import all_inlined
 from txndb.sql.binder.privileges import Demand
-from txndb.sql.binder.scope import Scope, ScopeColumn, Statement
+from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
 from txndb.sql.binder.views import inside_text
 from txndb.sql.catalog.acl.historical import NOT_FOR_THE_PAST
 from txndb.sql.catalog.acl.lists import UPDATE
@@ -24,7 +24,7 @@ from txndb.sql.catalog.descriptors import PolicyDesc, TableDesc
 from txndb.sql.catalog.mentions import PUBLIC
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
-from txndb.sql.plan.expr import Bound, Call, Col, Const, Or
+from txndb.sql.plan.expr import Call, Col, Const, Expr, Or
 from txndb.sql.plan.logical import Barrier, Filter, Logical, Scan
 from txndb.sql.types.core import BOOL
 
@@ -32,7 +32,7 @@ from txndb.sql.types.core import BOOL
 class QueryBinder(Protocol):
     """What this needs of the query binder."""
 
-    st: Statement
+    st: BindContext
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
         """A binder of expressions."""
@@ -60,7 +60,7 @@ class Policies:
         self._st, self._authority, self._table = queries.st, demand.authority, table
         self._exprs = policy_binder(queries, table, cols)
 
-    def _bound(self, policy: PolicyDesc, text: str) -> Bound:
+    def _bound(self, policy: PolicyDesc, text: str) -> Expr:
         name, under_way = self._table.name, self._st.demands.in_policies
         if text == NOT_FOR_THE_PAST:
             detail = "It reads other tables, calls a function, or its table has other columns now."
@@ -76,7 +76,7 @@ class Policies:
         under_way.pop()
         return bound
 
-    def _conditions(self, command: str, *, new: bool = False) -> list[tuple[str, Bound]]:
+    def _conditions(self, command: str, *, new: bool = False) -> list[tuple[str, Expr]]:
         """The permissive ones together, then each restrictive one with its name."""
         permissive, restrictive = [], []
         for policy in self._table.policies:
@@ -103,7 +103,7 @@ class Policies:
             rows.columns, Filter(rows.columns, rows, all_inlined(self._st, self._exprs.applies, conditions))
         )
 
-    def tests(self, command: str, *, new: bool, which: str = "new row") -> tuple[Bound, ...]:
+    def tests(self, command: str, *, new: bool, which: str = "new row") -> tuple[Expr, ...]:
         """Conditions that are true, or raise 42501."""
         tests = []
         for name, condition in self._conditions(command, new=new):

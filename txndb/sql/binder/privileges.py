@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.acl.checker import Authority, denied
+from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Relation
@@ -21,7 +21,7 @@ class Demand:
 
     __slots__ = ("authority", "columns", "relation", "via")
 
-    def __init__(self, relation: Relation, authority: Authority, via: Demand | None) -> None:
+    def __init__(self, relation: Relation, authority: AclChecker, via: Demand | None) -> None:
         self.relation = relation
         self.authority = authority
         self.via = via
@@ -31,7 +31,7 @@ class Demand:
     def add(self, right: str, positions: Iterable[int] = ()) -> None:
         self.columns.setdefault(right, set()).update(positions)
 
-    def must_be_met(self) -> None:
+    def check_all(self) -> None:
         for right, positions in self.columns.items():
             if isinstance(self.relation, SequenceDesc):
                 self.authority.must_have(self.relation, right)
@@ -39,10 +39,10 @@ class Demand:
                 raise denied(self.relation)
 
 
-class Demands:
+class RequiredPrivileges:
     """One statement's."""
 
-    def __init__(self, user: Authority) -> None:
+    def __init__(self, user: AclChecker) -> None:
         self.user = user
         self.via: Demand | None = None
         self.authority = user
@@ -72,7 +72,7 @@ class Demands:
     def is_restricted(self, demand: Demand, table: TableDesc) -> bool:
         return self.with_policies and demand.authority.is_under_policies(table)
 
-    def inside(self, view: ViewDesc) -> Authority:
+    def inside(self, view: ViewDesc) -> AclChecker:
         return self.user if view.is_set("security_invoker") else self.user.of(view.owner_id)
 
     @contextmanager
@@ -83,12 +83,12 @@ class Demands:
         finally:
             self.via = outer
 
-    def must_be_met(self) -> None:
+    def check_all(self) -> None:
         """42501."""
         for table in self._refused:
             raise sql_error("42501", f"permission denied for table {table.name}")
         for demand in self._relations:
             if demand.relation.id != self.filled:
-                demand.must_be_met()
+                demand.check_all()
         for function in self.functions:
             self.user.must_have(function, EXECUTE)

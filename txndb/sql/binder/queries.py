@@ -21,18 +21,18 @@ from txndb.sql.binder.grouping import group
 from txndb.sql.binder.grouping_sets import grouping_sets, keys_of
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.locking import bind_locking
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.srf import add_sets, contains_set
-from txndb.sql.binder.subqueries import Beforehand, columns_read
+from txndb.sql.binder.subqueries import InitPlans, columns_read
 from txndb.sql.binder.views import fields_text, star_text
 from txndb.sql.binder.windows import add_windows, named_windows
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import (
     Aggregate,
-    Bound,
     Col,
     Const,
+    Expr,
     Frame,
     MakeArray,
     Param,
@@ -65,7 +65,7 @@ class _Target(msgspec.Struct):
     """One bound item of a target list."""
 
     name: str
-    expr: Bound
+    expr: Expr
     node: ast.Expr
 
     def is_written(self, node: ast.Expr) -> bool:
@@ -76,7 +76,7 @@ class _Target(msgspec.Struct):
 class QueryBinder:
     """Binds the queries of one statement."""
 
-    def __init__(self, statement: Statement) -> None:
+    def __init__(self, statement: BindContext) -> None:
         self.st = statement
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
@@ -132,7 +132,7 @@ class QueryBinder:
         rank = WindowCall(INT8, "rank", (), None, None, (), order, Frame())
         column = self.st.new_col(INT8, "rank")
         ranked = Window((*plan.columns, column), plan, (rank,))
-        first = Beforehand()
+        first = InitPlans()
         last, offset = self._bounds(query, scope, first)
         assert last is not None
         if last == Const(INT8, None):
@@ -143,13 +143,13 @@ class QueryBinder:
         return Project(plan.columns, first.around(Filter(ranked.columns, ranked, (wanted,))), plan.columns)
 
     def _limit(self, query: ast.Query, plan: Logical, scope: Scope) -> Logical:
-        first = Beforehand()
+        first = InitPlans()
         limited = first.around(Limit(plan.columns, plan, *self._bounds(query, scope, first)))
         return limited if isinstance(limited, Limit) else Project(plan.columns, limited, plan.columns)
 
-    def _bounds(self, query: ast.Query, scope: Scope, first: Beforehand) -> list[Bound | None]:
+    def _bounds(self, query: ast.Query, scope: Scope, first: InitPlans) -> list[Expr | None]:
         """LIMIT and OFFSET."""
-        bounds: list[Bound | None] = []
+        bounds: list[Expr | None] = []
         for node, clause in ((query.limit, "LIMIT"), (query.offset, "OFFSET")):
             if node is None:
                 bounds.append(None)
@@ -190,7 +190,7 @@ class QueryBinder:
         return ValuesRows(cols, tuple(tuple(r) for r in rows)), names
 
     def _values_with_subqueries(
-        self, exprs: ExprBinder, rows: list[list[Bound]], cols: tuple[Col, ...]
+        self, exprs: ExprBinder, rows: list[list[Expr]], cols: tuple[Col, ...]
     ) -> Logical:
         if len(rows) > 1:
             cells = MakeArray(RECORD, tuple(MakeArray(RECORD, tuple(row)) for row in rows))
@@ -252,7 +252,7 @@ class QueryBinder:
         if not any(c.type.oid == UNKNOWN.oid for c in plan.columns):
             return plan
         if not isinstance(plan, Project):
-            exprs: list[Bound] = list(plan.columns)
+            exprs: list[Expr] = list(plan.columns)
             below: Logical = plan
         else:
             exprs, below = list(plan.exprs), plan.input
@@ -412,10 +412,10 @@ class SelectBinder:
         self,
         plan: Logical,
         names: list[str],
-        outputs: list[Bound],
-        keys: list[Bound],
+        outputs: list[Expr],
+        keys: list[Expr],
         items: list[SortItem],
-        on: list[Bound],
+        on: list[Expr],
     ) -> Logical:
         """A sorted DISTINCT ON chooses its rows before the set-returning functions that it does not look at run."""
         plain = [expr for expr in outputs if not contains_set(expr)]
@@ -425,15 +425,13 @@ class SelectBinder:
         plan, exprs = add_sets(self.st, plan, [e if contains_set(e) else next(computed) for e in outputs])
         return Project(tuple(self._columns(names, exprs)), plan, tuple(exprs))
 
-    def _distinct_key(self, node: ast.Expr, targets: list[_Target]) -> Bound:
+    def _distinct_key(self, node: ast.Expr, targets: list[_Target]) -> Expr:
         """One of DISTINCT ON."""
         probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
         column = output_column(node, [t.name for t in targets], probes, "SELECT DISTINCT ON")
         return targets[-1 - column.id].expr if column is not None else self.exprs.bind_known(node)
 
-    def _group(
-        self, plan: Logical, targets: list[_Target], exprs: list[Bound]
-    ) -> tuple[Logical, list[Bound]]:
+    def _group(self, plan: Logical, targets: list[_Target], exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
         items = self.select.group_by
         distinct = isinstance(items[0], ast.GroupingSet) and items[0].kind == "DISTINCT" if items else False
         items = items[distinct:]
@@ -455,7 +453,7 @@ class SelectBinder:
             places = [[first[node] for node in held] for held in sets]
         return group(self.st, self.exprs, plan, keys, exprs, places)
 
-    def _must_name_first_output(self, node: ast.Expr, key: Bound, targets: list[_Target]) -> None:
+    def _must_name_first_output(self, node: ast.Expr, key: Expr, targets: list[_Target]) -> None:
         """Equal keys are one here. In PostgreSQL a set may hold one of two equal outputs, and the other is NULL."""
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return
@@ -466,13 +464,13 @@ class SelectBinder:
             raise sql_error("0A000", message, hint="Name the two in a subquery.", position=node.pos)
 
     def _sets_first(
-        self, plan: Logical, keys: list[Bound], exprs: list[Bound]
-    ) -> tuple[Logical, list[Bound], list[Bound]]:
+        self, plan: Logical, keys: list[Expr], exprs: list[Expr]
+    ) -> tuple[Logical, list[Expr], list[Expr]]:
         """What is grouped by is there before."""
         plan, lowered = add_sets(self.st, self.exprs.take_applies(plan), keys)
         made = list(zip(keys, lowered, strict=True))
 
-        def replace(node: Bound) -> Bound | None:
+        def replace(node: Expr) -> Expr | None:
             return next((new for old, new in made if old == node and contains_set(old)), None)
 
         return plan, lowered, [transform(expr, replace) for expr in exprs]
@@ -526,7 +524,7 @@ class SelectBinder:
 
     def _output_expr(
         self, node: ast.Expr, names: list[str], targets: list[_Target], clause: str
-    ) -> Bound | None:
+    ) -> Expr | None:
         """What an ORDER BY item or GROUP BY position or name means, if it is an output column."""
         if not isinstance(node, ast.Literal | ast.ColumnRef):
             return None
@@ -540,7 +538,7 @@ class SelectBinder:
         col = output_column(node, names, probes, clause)
         return None if col is None else targets[-1 - col.id].expr
 
-    def _group_key(self, node: ast.Expr, targets: list[_Target]) -> Bound:
+    def _group_key(self, node: ast.Expr, targets: list[_Target]) -> Expr:
         """GROUP BY: an input column wins over an output name (PostgreSQL's rule)."""
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return self.exprs.bind(node)
@@ -563,10 +561,10 @@ class SelectBinder:
         self,
         plan: Logical,
         names: list[str],
-        outputs: list[Bound],
-        sort_exprs: list[Bound],
+        outputs: list[Expr],
+        sort_exprs: list[Expr],
         items: list[SortItem],
-        distinct_by: list[Bound],
+        distinct_by: list[Expr],
     ) -> Logical:
         """Projection, DISTINCT and ORDER BY."""
         exprs = list(outputs)
@@ -618,7 +616,7 @@ class SelectBinder:
             plan = Project(kept, plan, kept)
         return plan
 
-    def _columns(self, names: list[str], exprs: list[Bound]) -> list[Col]:
+    def _columns(self, names: list[str], exprs: list[Expr]) -> list[Col]:
         """Output columns: a plain column keeps its id unless it is already there."""
         cols: list[Col] = []
         seen: set[int] = set()
@@ -633,12 +631,12 @@ class SelectBinder:
 
     def _distinct_on(
         self,
-        distinct_by: list[Bound],
-        exprs: list[Bound],
+        distinct_by: list[Expr],
+        exprs: list[Expr],
         cols: list[Col],
         keys: list[SortItem],
-    ) -> tuple[Bound, ...]:
-        on: list[Bound] = []
+    ) -> tuple[Expr, ...]:
+        on: list[Expr] = []
         places = Places(exprs if distinct_by else ())
         for expr in distinct_by:
             at = places.get(expr)
@@ -659,7 +657,7 @@ class SelectBinder:
         return tuple(on)
 
 
-def _volatile_outputs(cols: list[Col], exprs: list[Bound], compared: list[Bound]) -> set[int]:
+def _volatile_outputs(cols: list[Col], exprs: list[Expr], compared: list[Expr]) -> set[int]:
     """Places of the volatile ones that nothing is compared by: they are evaluated in the order of the result, so that
     numbers drawn from a sequence follow it."""
     return {
@@ -667,7 +665,7 @@ def _volatile_outputs(cols: list[Col], exprs: list[Bound], compared: list[Bound]
     }
 
 
-def _project_early(plan: Logical, cols: list[Col], exprs: list[Bound], late: set[int]) -> Logical:
+def _project_early(plan: Logical, cols: list[Col], exprs: list[Expr], late: set[int]) -> Logical:
     """The other columns, and what the `late` ones need."""
     made = {c: e for i, (c, e) in enumerate(zip(cols, exprs, strict=True)) if i not in late}
     for i in late:
@@ -676,7 +674,7 @@ def _project_early(plan: Logical, cols: list[Col], exprs: list[Bound], late: set
     return Project(tuple(made), plan, tuple(made.values()))
 
 
-def expand_star(scope: Scope, star: ast.Star) -> list[tuple[str, Bound]]:
+def expand_star(scope: Scope, star: ast.Star) -> list[tuple[str, Expr]]:
     """The columns of `*` or `t.*`."""
     if not star.qualifier:
         if not scope.tables:

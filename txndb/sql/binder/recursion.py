@@ -14,9 +14,9 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import common_type, type_display
-from txndb.sql.binder.cte_search_cycle import Trail
+from txndb.sql.binder.cte_search_cycle import SearchCycleColumns
 from txndb.sql.binder.expressions import ExprBinder, start_of, target_places
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col
 from txndb.sql.plan.logical import Aggregation, Join, Logical, Recursive, SetOp, WorkingRows
@@ -40,7 +40,7 @@ class Recursion(msgspec.Struct):
 class QueryBinder(Protocol):
     """What this needs of the query binder."""
 
-    st: Statement
+    st: BindContext
 
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
         """One side of a set operation."""
@@ -148,7 +148,7 @@ def _rounds(
     if len(table.columns) > len(names):
         return base, names  # which the caller refuses
     names = [*table.columns, *names[len(table.columns) :]]
-    trail, second = Trail(binder.exprs(Scope(), "CYCLE"), table, names), body.right
+    trail, second = SearchCycleColumns(binder.exprs(Scope(), "CYCLE"), table, names), body.right
     if trail.names:
         base, names, second = trail.extended(base), [*names, *trail.names], trail.passing_on(second)
     columns = tuple(st.new_col(c.type, name) for c, name in zip(base.columns, names, strict=False))
@@ -183,7 +183,9 @@ def _rounds(
     ), names
 
 
-def reference(st: Statement, recursion: Recursion, scope: Scope, position: int) -> tuple[Logical, list[str]]:
+def reference(
+    st: BindContext, recursion: Recursion, scope: Scope, position: int
+) -> tuple[Logical, list[str]]:
     """The common table's name in its own second query."""
     name = recursion.table.name
     recursion.uses.add(position)

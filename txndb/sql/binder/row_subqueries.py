@@ -13,9 +13,9 @@ from typing import Any, Protocol
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Col, MakeArray, MemberSet, Not
+from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, MemberSet, Not
 from txndb.sql.plan.logical import ApplyKind, Logical, Project
 from txndb.sql.types.core import BOOL, SqlType, row_type
 from txndb.sql.types.ordering import group_key
@@ -26,7 +26,7 @@ Compare = Callable[[Any, Any], Any]
 class Binder(Protocol):
     """What this needs of a binder of expressions."""
 
-    st: Statement
+    st: BindContext
 
     def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
         """A subquery's plan and scope."""
@@ -38,7 +38,7 @@ class Binder(Protocol):
 class RowQuery:
     """A subquery, and the values that its columns are compared with."""
 
-    def __init__(self, exprs: Binder, values: Sequence[Bound], query: ast.Query, position: int) -> None:
+    def __init__(self, exprs: Binder, values: Sequence[Expr], query: ast.Query, position: int) -> None:
         self._exprs = exprs
         self._plan, self._inner = exprs.inner_query(query)
         if len(values) != len(self._plan.columns):
@@ -46,12 +46,12 @@ class RowQuery:
             raise sql_error("42601", f"subquery has too {how} columns", position=position)
         self._pairs = list(zip(values, self._plan.columns, strict=True))
 
-    def _rows(self, kind: ApplyKind, fields: Sequence[Bound]) -> Col:
+    def _rows(self, kind: ApplyKind, fields: Sequence[Expr]) -> Col:
         row = _row(fields)
         plan = Project((self._exprs.st.new_col(row.type, "row"),), self._plan, (row,))
         return self._exprs.apply(plan, self._inner, kind, row.type)
 
-    def single(self) -> list[tuple[Bound, Bound]]:
+    def single(self) -> list[tuple[Expr, Expr]]:
         """Each value with that of the only row, or NULL."""
         row = self._rows("scalar", self._plan.columns)
         return [
@@ -59,7 +59,7 @@ class RowQuery:
             for at, (value, column) in enumerate(self._pairs)
         ]
 
-    def quantified(self, op: str, *, every: bool) -> Bound:
+    def quantified(self, op: str, *, every: bool) -> Expr:
         """`op ANY`, or `op ALL`."""
         st = self._exprs.st
         if op in ("=", "<>"):
@@ -82,17 +82,17 @@ class RowQuery:
         return Call(BOOL, f"{op} {'ALL' if every else 'ANY'}", args, partial(_quantify, op, tests, every))
 
 
-def _operator(st: Statement, op: str, pair: Sequence[Bound]) -> Call:
+def _operator(st: BindContext, op: str, pair: Sequence[Expr]) -> Call:
     call = fns.without_time_zone(st, fns.make_operator(st, op, *pair))
     assert isinstance(call, Call)
     return call
 
 
-def _row(fields: Sequence[Bound]) -> Bound:
+def _row(fields: Sequence[Expr]) -> Expr:
     return MakeArray(row_type((field.type, f"f{at}") for at, field in enumerate(fields, 1)), tuple(fields))
 
 
-def _key(value: Bound) -> Bound:
+def _key(value: Expr) -> Expr:
     key = group_key(value.type)
     return value if key is None else Call(value.type, f"key {value.type.oid}", (value,), key)
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.subqueries import Beforehand
+from txndb.sql.binder.subqueries import InitPlans
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call
 from txndb.sql.plan.logical import Filter, Logical, Scan
@@ -32,7 +32,7 @@ def sampled(exprs: ExprBinder, item: ast.SampledTable, scan: Logical) -> Logical
         raise sql_error("2202H", message, position=method.pos)
     percent = exprs.bind_as(item.args[0], FLOAT4, "a")
     seed = exprs.function("random", []) if item.seed is None else exprs.bind_as(item.seed, FLOAT8, "a")
-    first = Beforehand()
+    first = InitPlans()
     rule = first.value(exprs, Call(RECORD, "sample", (percent, seed), _rule, strict=False, volatility="s"))
     by_position = dict(zip((column.position for column in scan.table.columns), scan.columns, strict=True))
     key = [by_position[position] for position in scan.table.primary.columns]

@@ -8,7 +8,7 @@ from typing import Any, cast
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.privileges import Demand, Demands
+from txndb.sql.binder.privileges import Demand, RequiredPrivileges
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import CREATE, SELECT
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
@@ -16,7 +16,7 @@ from txndb.sql.catalog.rowtypes import schemas_for
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import OUTER_PARAM, Bound, Col, Param
+from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.core import UNKNOWN, SqlType
 
@@ -26,7 +26,7 @@ class ScopeColumn(msgspec.Struct):
 
     name: str
     table: str
-    col: Bound
+    col: Expr
     unqualified: bool = True
     starred: bool = True
     relation_id: int = 0
@@ -36,14 +36,14 @@ class ScopeColumn(msgspec.Struct):
     source: tuple[Demand, int] | None = None
     """Its relation, and its position there."""
 
-    def read(self) -> Bound:
+    def read(self) -> Expr:
         """Its value, for which the statement needs a right."""
         if self.source is not None:
             self.source[0].add(SELECT, self.source[1:])
         return self.col
 
 
-class Common(msgspec.Struct):
+class Cte(msgspec.Struct):
     """A common table that can be named."""
 
     table: ast.CommonTable
@@ -61,7 +61,7 @@ class Change(msgspec.Struct):
     plan: Any
 
 
-class Statement:
+class BindContext:
     """Shared by all binders of one statement: the catalogue, parameters and counters."""
 
     def __init__(
@@ -75,7 +75,7 @@ class Statement:
         self.catalog = catalog
         self.info = info
         self.virtual = virtual
-        self.demands = Demands(info.authority(catalog))
+        self.demands = RequiredPrivileges(info.authority(catalog))
         self.param_types = param_types
         self.context = context
         """The EvalContext for reading literals whose text depends on the session (time zone, names)."""
@@ -86,8 +86,8 @@ class Statement:
         self.all_typed = False
         """Whether a parameter whose type nothing determines is an error (42P18)."""
         self.outer_count = self._columns = 0
-        self.ctes: list[dict[str, Common]] = []
-        self.unnamed: dict[ast.CommonTable, tuple[Common, list[dict[str, Common]]]] = {}
+        self.ctes: list[dict[str, Cte]] = []
+        self.unnamed: dict[ast.CommonTable, tuple[Cte, list[dict[str, Cte]]]] = {}
         """Common tables that nothing named so far, with what each may see."""
         self.relations: dict[int, None] = {}
         """What of the catalogue is read, by id."""
@@ -182,7 +182,7 @@ class Statement:
                 raise sql_error("0A000", message, position=table.pos)
         before = len(self.ctes)
         frames = [
-            {table.name: Common(table, before + (len(tables) if table.recursive else at), scope)}
+            {table.name: Cte(table, before + (len(tables) if table.recursive else at), scope)}
             for at, table in enumerate(tables)
         ]
         self.ctes += frames
@@ -192,7 +192,7 @@ class Statement:
             self.unnamed[table] = frame[table.name], visible
         self.is_top = False
 
-    def find_cte(self, name: str) -> Common | None:
+    def find_cte(self, name: str) -> Cte | None:
         """The innermost common table of that name."""
         yield_point(len(self.ctes) // 64)
         for frame in reversed(self.ctes):
@@ -310,13 +310,13 @@ class Scope:
             yield scope
             scope = scope.parent
 
-    def handed_down(self, st: Statement, column: Col) -> Param:
+    def handed_down(self, st: BindContext, column: Col) -> Param:
         """A column of the parent as this query reads it."""
         if column.id not in self.outer:
             self.outer[column.id] = column, st.new_outer()
         return Param(column.type, self.outer[column.id][1])
 
-    def add_table(self, alias: str, names: list[str], cols: Sequence[Bound], *, position: int = 0) -> None:
+    def add_table(self, alias: str, names: list[str], cols: Sequence[Expr], *, position: int = 0) -> None:
         """A FROM item under one alias."""
         if alias and alias in self.tables:
             raise sql_error("42712", f'table name "{alias}" specified more than once')

@@ -12,12 +12,12 @@ from collections.abc import Sequence
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.plan.expr import (
-    Bound,
     Case,
     Coalesce,
     Col,
+    Expr,
     MakeArray,
     Param,
     SetCall,
@@ -31,24 +31,24 @@ from txndb.sql.types.core import SqlType, row_type
 Results = Sequence[tuple[SqlType, str]]
 
 
-def call_of(maker: str, args: tuple[Bound, ...], results: Results, position: int) -> SetCall:
+def call_of(maker: str, args: tuple[Expr, ...], results: Results, position: int) -> SetCall:
     """A call as a value: that of its only column, or a row of all."""
     type_ = results[0][0] if len(results) == 1 else row_type(results)
     return SetCall(type_, maker, args, tuple(results), position)
 
 
-def contains_set(expr: Bound) -> bool:
+def contains_set(expr: Expr) -> bool:
     """Whether a set-returning function is inside."""
     return any(isinstance(node, SetCall) for node in walk(expr))
 
 
-def add_sets(st: Statement, plan: Logical, exprs: list[Bound]) -> tuple[Logical, list[Bound]]:
+def add_sets(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
     """Operators for the set-returning functions in `exprs`, and `exprs` over their columns."""
     while any(map(contains_set, exprs)):
         calls = _innermost(exprs)
         plan, made = _advanced(st, plan, calls)
 
-        def replace(node: Bound, calls: list[SetCall] = calls, made: list[Bound] = made) -> Bound | None:
+        def replace(node: Expr, calls: list[SetCall] = calls, made: list[Expr] = made) -> Expr | None:
             return made[calls.index(node)] if isinstance(node, SetCall) and node in calls else None
 
         rebuilt = {
@@ -58,7 +58,7 @@ def add_sets(st: Statement, plan: Logical, exprs: list[Bound]) -> tuple[Logical,
     return plan, exprs
 
 
-def _innermost(exprs: list[Bound]) -> list[SetCall]:
+def _innermost(exprs: list[Expr]) -> list[SetCall]:
     calls: list[SetCall] = []
     for expr in exprs:
         for node in walk(expr):
@@ -71,7 +71,7 @@ def _innermost(exprs: list[Bound]) -> list[SetCall]:
     return calls
 
 
-def _refuse(where: str, expr: Bound) -> None:
+def _refuse(where: str, expr: Expr) -> None:
     (found, *_) = (node for node in walk(expr) if isinstance(node, SetCall))
     raise FeatureNotSupportedError(
         f"set-returning functions are not allowed in {where}",
@@ -80,25 +80,25 @@ def _refuse(where: str, expr: Bound) -> None:
     )
 
 
-def _advanced(st: Statement, plan: Logical, calls: list[SetCall]) -> tuple[Logical, list[Bound]]:
+def _advanced(st: BindContext, plan: Logical, calls: list[SetCall]) -> tuple[Logical, list[Expr]]:
     """`plan` with the rows of these functions beside each of its rows, and what each call is there."""
     args = tuple(arg for call in calls for arg in call.args)
     columns = [[st.new_col(type_, name) for type_, name in call.results] for call in calls]
     lockstep = tuple((call.maker, len(call.args), len(call.results)) for call in calls)
     all_columns = tuple(column for some in columns for column in some)
     scan = FunctionScan(all_columns, calls[0].maker, args, lockstep=lockstep if len(calls) > 1 else ())
-    values: list[Bound] = []
+    values: list[Expr] = []
     for call, some in zip(calls, columns, strict=True):
         names = tuple(name for _, name in call.results)
         values.append(some[0] if len(some) == 1 else MakeArray(call.type, tuple(some), names))
     return beside(st, plan, scan), values
 
 
-def beside(st: Statement, plan: Logical, scan: FunctionScan) -> Logical:
+def beside(st: BindContext, plan: Logical, scan: FunctionScan) -> Logical:
     """The rows of functions beside each row of `plan`, whose columns their arguments may use."""
     outer: dict[int, tuple[Col, int]] = {}
 
-    def handed_down(node: Bound) -> Bound | None:
+    def handed_down(node: Expr) -> Expr | None:
         if not isinstance(node, Col):
             return None
         if node.id not in outer:

@@ -8,9 +8,9 @@ from typing import Any, Final, Protocol
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.inline_subqueries import inlined
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Col, Failure, Param, columns_of, transform
+from txndb.sql.plan.expr import Call, Col, Expr, Failure, Param, columns_of, transform
 from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, ValuesRows, is_volatile_plan
 
 CHAIN_MAX: Final = 128
@@ -23,24 +23,24 @@ Subquery = tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
 class Binder(Protocol):
     """What this needs of a binder of expressions."""
 
-    st: Statement
+    st: BindContext
     scope: Scope
     applies: list[Subquery]
 
-    def bind(self, node: ast.Expr) -> Bound:
+    def bind(self, node: ast.Expr) -> Expr:
         """Bind one expression."""
 
     def take_applies(self, plan: Logical) -> Logical:
         """Put the subqueries met so far over `plan`."""
 
 
-def columns_read(exprs: Binder, expr: Bound) -> list[Col]:
+def columns_read(exprs: Binder, expr: Expr) -> list[Col]:
     """The columns of the own query that an expression reads, through its subqueries too."""
     reads = {made: [column for column, _ in outer] for made, _, _, outer in exprs.applies}
     return [read for column in columns_of(expr).values() for read in reads.get(column, [column])]
 
 
-def with_applies(st: Statement, plan: Logical, applies: Sequence[Subquery]) -> Logical:
+def with_applies(st: BindContext, plan: Logical, applies: Sequence[Subquery]) -> Logical:
     """Put an `Apply` for each subquery over the plan.
 
     Every step of planning recurses over the plan, so a chain of a thousand would exhaust the stack. Beyond the first
@@ -76,7 +76,7 @@ def _groups(applies: Sequence[Subquery]) -> list[list[Subquery]]:
 # --- branches
 
 
-def where_reached(exprs: Binder, expr: Bound, first: int) -> Bound:
+def where_reached(exprs: Binder, expr: Expr, first: int) -> Expr:
     """The expression, whose subqueries (`applies` from `first` on) have no effect where their value is not asked for.
 
     They keep their plans, which answer for many rows at once: an error is their value, and is raised where that is
@@ -92,7 +92,7 @@ def where_reached(exprs: Binder, expr: Bound, first: int) -> Bound:
     )
 
 
-def reached(column: Col) -> Bound:
+def reached(column: Col) -> Expr:
     """The value of a subquery that may be an error."""
     return Call(column.type, "reached", (column,), _raise_if_failed)
 
@@ -106,13 +106,13 @@ def _raise_if_failed(value: Any) -> Any:
 # --- before any row
 
 
-class Beforehand:
+class InitPlans:
     """Values that are computed once, before a plan that has them as parameters runs."""
 
     def __init__(self) -> None:
         self._values: list[tuple[Col, Logical, int]] = []
 
-    def value(self, exprs: Binder, expr: Bound) -> Param:
+    def value(self, exprs: Binder, expr: Expr) -> Param:
         """What stands for the expression, which reads no column but those of the binder's subqueries."""
         st = exprs.st
         plan = Project((st.new_col(expr.type, "value"),), exprs.take_applies(ValuesRows((), ((),))), (expr,))

@@ -14,11 +14,11 @@ from typing import Any, Protocol
 from txndb.errors import sql_error
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.fields import field_at, place_of_field, with_field
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.functions import arrays
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, Const, Subscript
+from txndb.sql.plan.expr import Call, Const, Expr, Subscript
 from txndb.sql.types.core import INT4, NAME, TEXT, SqlType, element_of, type_by_oid
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
@@ -29,12 +29,12 @@ JSONB = type_by_oid(3802)
 class ExprBinder(Protocol):
     """What this needs of the binder of expressions."""
 
-    st: Statement
+    st: BindContext
 
-    def bind(self, node: ast.Expr) -> Bound:
+    def bind(self, node: ast.Expr) -> Expr:
         """Bind one expression."""
 
-    def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Bound:
+    def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Expr:
         """Bind and coerce."""
 
 
@@ -50,7 +50,7 @@ def _places(node: ast.Expr) -> tuple[ast.Expr, list[Place]]:
     return node, found[::-1]
 
 
-def _index(binder: ExprBinder, node: ast.Expr) -> Bound:
+def _index(binder: ExprBinder, node: ast.Expr) -> Expr:
     bound = binder.bind(node)
     try:
         return coerce(binder.st, bound, INT4, "a", position=node.pos)
@@ -60,7 +60,7 @@ def _index(binder: ExprBinder, node: ast.Expr) -> Bound:
         raise sql_error("42804", "array subscript must have type integer", position=node.pos) from None
 
 
-def _sliced(binder: ExprBinder, places: list[Place]) -> tuple[arrays.Pattern, list[Bound]]:
+def _sliced(binder: ExprBinder, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
     """Which bounds of a slice are written, and these."""
     pattern, given = [], []
     for place in places:
@@ -73,7 +73,7 @@ def _sliced(binder: ExprBinder, places: list[Place]) -> tuple[arrays.Pattern, li
     return tuple(pattern), given
 
 
-def _keys(binder: ExprBinder, places: list[Place]) -> list[Bound]:
+def _keys(binder: ExprBinder, places: list[Place]) -> list[Expr]:
     """The steps into a JSONB value, as texts."""
     keys = []
     for place in places:
@@ -92,12 +92,12 @@ def _keys(binder: ExprBinder, places: list[Place]) -> list[Bound]:
 
 
 def _call(
-    type_: SqlType, name: str, args: list[Bound], fn: Callable[..., Any], *, strict: bool = True
+    type_: SqlType, name: str, args: list[Expr], fn: Callable[..., Any], *, strict: bool = True
 ) -> Call:
     return Call(type_, name, tuple(args), fn, None, strict)
 
 
-def bind_access(binder: ExprBinder, node: Place, base: Bound | None = None) -> Bound:
+def bind_access(binder: ExprBinder, node: Place, base: Expr | None = None) -> Expr:
     """The value of an element, a slice or a part of JSONB."""
     inner, places = _places(node)
     base = base or binder.bind(inner)
@@ -131,8 +131,8 @@ def _no_subscripts(type_: SqlType, position: int) -> Exception:
 
 
 def bind_assignment(
-    binder: ExprBinder, target: ast.Expr, column: SqlType, old: Bound, value: Callable[[SqlType], Bound]
-) -> Bound:
+    binder: ExprBinder, target: ast.Expr, column: SqlType, old: Expr, value: Callable[[SqlType], Expr]
+) -> Expr:
     """The column's new value where a part of it is assigned; `value` gives what is assigned as a type."""
     _, places = _places(target)
     if column.oid == JSONB.oid:
@@ -158,14 +158,14 @@ def root_of(target: ast.Expr) -> ast.Expr:
     return target
 
 
-def with_part(binder: ExprBinder, target: ast.Expr, old: Bound, value: Callable[[SqlType], Bound]) -> Bound:
+def with_part(binder: ExprBinder, target: ast.Expr, old: Expr, value: Callable[[SqlType], Expr]) -> Expr:
     """What `old` is after an assignment to `target`: elements and fields of it, at any depth."""
     steps: list[Place | ast.FieldSelect] = []
     while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):
         steps.insert(0, target)
         target = target.base if isinstance(target, ast.FieldSelect) else _places(target)[0]
 
-    def changed(whole: Bound, depth: int) -> Bound:
+    def changed(whole: Expr, depth: int) -> Expr:
         step, last = steps[depth], depth == len(steps) - 1
         if not isinstance(step, ast.FieldSelect):
             part = value if last else lambda _: changed(bind_access(binder, step, whole), depth + 1)

@@ -19,7 +19,7 @@ from txndb.sql.binder.user_aggregates import called_id
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.functions.json_records import ROW_FUNCTIONS
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Call, SetCall
+from txndb.sql.plan.expr import Call, Expr, SetCall
 from txndb.sql.plan.logical import FunctionScan, Logical, Project, ValuesRows
 from txndb.sql.types.core import INT8, RECORD, SqlType, row_type
 from txndb.sql.types.nested.records import Record, field_types
@@ -29,7 +29,7 @@ class _Rows(NamedTuple):
     """One function's, as `FunctionScan` takes them."""
 
     maker: str
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
     results: Sequence[tuple[SqlType, str]]
 
 
@@ -71,7 +71,7 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
 
 def _in_domains(exprs: ExprBinder, plan: Logical, definitions: Sequence[ast.ColumnType]) -> Logical:
     """Test the rows of a function against the domains that its column definition list names."""
-    values: list[Bound] = list(plan.columns)
+    values: list[Expr] = list(plan.columns)
     for at, definition in enumerate(definitions):
         domain = find_domain(exprs.st, definition.type.parts)
         values[at] = exprs.in_domain(values[at], domain.id if domain is not None else 0)
@@ -133,7 +133,7 @@ def _of_user(
     )
 
 
-def _one_row(value: Bound, name: str) -> _Rows:
+def _one_row(value: Expr, name: str) -> _Rows:
     rows = Call(RECORD, name, (value,), lambda given: [(given,)], None, False, "s")
     return _Rows(CATALOG_ROWS, (rows,), [(value.type, name)])
 

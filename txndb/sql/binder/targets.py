@@ -15,12 +15,12 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.from_clause import make_scan, named_scan
-from txndb.sql.binder.inheritance import as_family, is_family, table_oid
+from txndb.sql.binder.inheritance import expand_inheritance, is_family, table_oid
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.overloads import visible_functions
 from txndb.sql.binder.privileges import Demand
 from txndb.sql.binder.queries import QueryBinder
-from txndb.sql.binder.scope import Scope, ScopeColumn, Statement
+from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
 from txndb.sql.binder.views import bind_view, inside_view, query_of_view
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc
@@ -28,7 +28,7 @@ from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
-from txndb.sql.plan.expr import Bound, Col, Const
+from txndb.sql.plan.expr import Col, Const, Expr
 from txndb.sql.plan.logical import Barrier, Filter, Logical, Project
 from txndb.sql.types.core import INT4
 from txndb.txn.api import Lock
@@ -37,8 +37,8 @@ from txndb.txn.api import Lock
 class Seen(NamedTuple):
     """A stored row as it looks through the views."""
 
-    columns: list[tuple[str, Bound]]
-    conditions: list[tuple[int, Bound]]
+    columns: list[tuple[str, Expr]]
+    conditions: list[tuple[int, Expr]]
     """Of the views that have one, by their places, the innermost first."""
 
 
@@ -74,7 +74,7 @@ class ChangeTarget:
         st.calls |= bool(self.table.triggers)
         self.stored, self._only = self.table, name.only or event == "INSERT"
         if is_family(self.table, only=self._only):
-            self.table = as_family(self.table)
+            self.table = expand_inheritance(self.table)
         self.defaults: dict[int, str] = {}
         """Those that views give to the table's columns, by position."""
         self.columns: dict[str, ColumnDesc | None] = {c.name: c for c in self.table.columns if not c.hidden}
@@ -148,7 +148,7 @@ class ChangeTarget:
     def seen(self, cols: Sequence[Col], depth: int = 0) -> Seen:
         """A row of the table, through the views down from that one."""
         pairs = zip(self.table.columns, cols, strict=True)
-        columns: list[tuple[str, Bound]] = [(column.name, col) for column, col in pairs if not column.hidden]
+        columns: list[tuple[str, Expr]] = [(column.name, col) for column, col in pairs if not column.hidden]
         conditions = []
         for at in reversed(range(depth, len(self.views))):
             view = self.views[at]
@@ -189,7 +189,7 @@ class ChangeTarget:
                 plan = Barrier(plan.columns, plan)
         return plan
 
-    def checked(self, cols: Sequence[Col]) -> tuple[tuple[str, Bound], ...]:
+    def checked(self, cols: Sequence[Col]) -> tuple[tuple[str, Expr], ...]:
         """The conditions that a row which is written must meet, with the names of their views."""
         options = [dict(view.options).get("check_option") for view in self.views]
         found = [
@@ -201,7 +201,7 @@ class ChangeTarget:
         return tuple(found)
 
 
-def _scope(alias: ast.Alias, columns: list[tuple[str, Bound]]) -> Scope:
+def _scope(alias: ast.Alias, columns: list[tuple[str, Expr]]) -> Scope:
     scope = Scope()
     scope.tables.append(alias.name)
     for at, (name, value) in enumerate(columns):
@@ -234,7 +234,7 @@ def view_as_table(view: ViewDesc) -> TableDesc:
     )
 
 
-def simple_source(st: Statement, query: ast.Query) -> ast.TableRef | None:
+def simple_source(st: BindContext, query: ast.Query) -> ast.TableRef | None:
     """The relation whose rows a query shows one for one, if there is one."""
     select = query.body
     if not isinstance(select, ast.Select) or query.with_ or query.limit or query.offset:
@@ -253,7 +253,7 @@ def simple_source(st: Statement, query: ast.Query) -> ast.TableRef | None:
     )
 
 
-def _changes_rows(st: Statement, node: ast.Node) -> bool:
+def _changes_rows(st: BindContext, node: ast.Node) -> bool:
     if not isinstance(node, ast.FunctionCall):
         return isinstance(node, ast.FieldSelect) and node.field == "*"
     name = node.name[-1]

@@ -17,15 +17,15 @@ from txndb.sql.binder.overloads import concrete_types
 from txndb.sql.catalog.descriptors import AggregateDesc, Callee, FunctionDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Aggregate, Bound, Call, Col, Const, WindowCall, columns_of, walk
+from txndb.sql.plan.expr import Aggregate, Call, Col, Const, Expr, WindowCall, columns_of, walk
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import SqlType
 
-Applier = Callable[[tuple[str, ...], Sequence[Bound]], Bound]
+Applier = Callable[[tuple[str, ...], Sequence[Expr]], Expr]
 """Binds a call of a function by its name."""
 
 
-class Folding:
+class UserAggregate:
     """An aggregate for arguments of certain types. In its calls, column 0 is the state, -1 the first argument."""
 
     def __init__(
@@ -33,7 +33,7 @@ class Folding:
     ) -> None:
         cols = [Col(type_, -at) for at, type_ in enumerate((state, *given))]
         self.step = plain_call(apply(callee_name(catalog, desc.step), cols))
-        self.final: Bound = cols[0]
+        self.final: Expr = cols[0]
         if desc.final is not None:
             self.final = plain_call(apply(callee_name(catalog, desc.final), cols if desc.extra else cols[:1]))
         for callee, call in ((desc.step, self.step), (desc.final, self.final)):
@@ -59,12 +59,12 @@ def callee_name(catalog: Catalog, callee: Callee) -> tuple[str, ...]:
     return "pg_catalog", callee.name
 
 
-def called_id(call: Bound) -> int:
+def called_id(call: Expr) -> int:
     """The user's function that it calls; 0 for none."""
     return call.fn.function_id if isinstance(call, Call) and isinstance(call.fn, RoutineCall) else 0
 
 
-def plain_call(call: Bound) -> Call:
+def plain_call(call: Expr) -> Call:
     """0A000 for what `_value` cannot compute."""
     if not isinstance(call, Call) or not all(isinstance(node, Call | Col | Const) for node in walk(call)):
         raise FeatureNotSupportedError(
@@ -82,7 +82,7 @@ def _value(expr: Any, row: Sequence[Any], ctx: Any) -> Any:
     return expr.fn(*args) if expr.needs is None else expr.fn(ctx, *args)
 
 
-def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Bound, apply: Applier) -> Bound:
+def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Expr, apply: Applier) -> Expr:
     """What a call that was bound as one of a function means, which may be an aggregate."""
     function = binder.st.catalog.by_id(called_id(call))
     if not isinstance(call, Call) or not isinstance(function, FunctionDesc) or function.aggregate is None:
@@ -99,7 +99,7 @@ def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Bound, apply:
     binder.applies[known:] = [one for one in binder.applies[known:] if one[0].id in columns_of(gathered)]
     given = [arg.type.with_typmod(-1) for arg in call.args]
     state = concrete_types([one.type_oid for one in function.inputs], given)(function.aggregate.state_oid)
-    folding = Folding(binder.st.catalog, function.aggregate, state, given, apply)
+    folding = UserAggregate(binder.st.catalog, function.aggregate, state, given, apply)
     return Call(
         folding.final.type,
         call.name,

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.fields import all_fields, named_field
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ArgumentDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in, rebuilt
-from txndb.sql.plan.expr import Bound, Param
+from txndb.sql.plan.expr import Expr, Param
 from txndb.sql.types.core import RECORD
 
 Slots = Mapping[tuple[str, ...], int]
@@ -33,7 +33,7 @@ class Variables(msgspec.Struct, frozen=True):
     conflict: str = "use_column"
     """What a name means that a column has too; or "use_variable", or "error"."""
 
-    def resolve(self, st: Statement, node: ast.ColumnRef, column: Callable[[], Bound]) -> Bound:
+    def resolve(self, st: BindContext, node: ast.ColumnRef, column: Callable[[], Expr]) -> Expr:
         """What a name means; `column` gives the column of that name, or raises."""
         found = self._find(st, node.parts)
         if found is None:
@@ -59,7 +59,7 @@ class Variables(msgspec.Struct, frozen=True):
             )
         return named_field(st, value, fields[0]) if fields else value
 
-    def _find(self, st: Statement, parts: tuple[str, ...]) -> tuple[Bound, tuple[str, ...]] | None:
+    def _find(self, st: BindContext, parts: tuple[str, ...]) -> tuple[Expr, tuple[str, ...]] | None:
         """The variable that a name begins with, and the field that follows, if any."""
         for count in (len(parts), len(parts) - 1):
             slot = self.slots.get(parts[:count])
@@ -68,12 +68,12 @@ class Variables(msgspec.Struct, frozen=True):
                 return Param(type_, slot), parts[count:]
         return None
 
-    def prepared(self, st: Statement, tree: ast.Statement) -> ast.Statement:
+    def prepared(self, st: BindContext, tree: ast.Statement) -> ast.Statement:
         """The statement with `variable.*` written out, and transition tables read from their arrays."""
         tables = {name for node in nodes_in(tree) for name in _table_names(node)}
         common = {node.name for node in nodes_in(tree) if isinstance(node, ast.CommonTable)}
 
-        def row(expr: ast.Node) -> Bound | None:
+        def row(expr: ast.Node) -> Expr | None:
             if not isinstance(expr, ast.Star) or not expr.qualifier or expr.qualifier[-1] in tables:
                 return None
             found = self._find(st, expr.qualifier)
@@ -124,7 +124,7 @@ def _table_names(node: ast.Node) -> tuple[str, ...]:
     return ()
 
 
-def _lacks(st: Statement, row: Bound, fields: tuple[str, ...]) -> bool:
+def _lacks(st: BindContext, row: Expr, fields: tuple[str, ...]) -> bool:
     return bool(fields) and fields[0] not in dict(fields_of(st.catalog, row.type))
 
 

@@ -17,8 +17,8 @@ import msgspec
 
 from txndb.errors import TxndbError
 from txndb.lexical import IN_WORD
-from txndb.sql.binder.scope import Scope, ScopeColumn, Statement
-from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
+from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.descriptors import ViewDesc
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.parse import ast, parse_one
@@ -32,7 +32,7 @@ _STAR: Final = re.compile(r'(?:"(?:[^"]|"")*"|[^*"])*\*')
 class QueryBinder(Protocol):
     """What this needs of the query binder."""
 
-    st: Statement
+    st: BindContext
 
     def bind_query(self, query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
         """Bind a query."""
@@ -54,14 +54,14 @@ def bind_view(binder: QueryBinder, view: ViewDesc) -> Logical:
     return Barrier(plan.columns, plan) if view.is_set("security_barrier") else plan
 
 
-def inside_view(st: Statement, view: ViewDesc) -> AbstractContextManager[None]:
+def inside_view(st: BindContext, view: ViewDesc) -> AbstractContextManager[None]:
     """Names mean what they meant to who made the view, and its owner's rights count."""
     return inside_text(st, view.search_path, view.uses, st.demands.inside(view))
 
 
 @contextmanager
 def inside_text(
-    st: Statement, path: tuple[str, ...], uses: tuple[int, ...], authority: Authority
+    st: BindContext, path: tuple[str, ...], uses: tuple[int, ...], authority: AclChecker
 ) -> Iterator[None]:
     """Bind what the catalogue keeps, apart from the names of the statement."""
     saved = st.ctes, st.info, st.variables, st.mentions, st.stars

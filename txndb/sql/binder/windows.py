@@ -16,9 +16,9 @@ from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import coerce, type_display, unify
 from txndb.sql.binder.inline_subqueries import inlined
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Aggregate, Bound, Call, Frame, WindowCall, columns_of, transform, walk
+from txndb.sql.plan.expr import Aggregate, Call, Expr, Frame, WindowCall, columns_of, transform, walk
 from txndb.sql.plan.logical import Logical, Window
 from txndb.sql.types import type_by_oid
 from txndb.sql.types.core import FLOAT8, INT4, INT8, NUMERIC, TIMESTAMP, UNKNOWN, SqlType
@@ -27,22 +27,22 @@ from txndb.sql.types.core import FLOAT8, INT4, INT8, NUMERIC, TIMESTAMP, UNKNOWN
 class ExprBinder(Protocol):
     """What this needs of the binder of expressions."""
 
-    st: Statement
+    st: BindContext
     applies: list[Any]
 
-    def bind(self, node: ast.Expr) -> Bound:
+    def bind(self, node: ast.Expr) -> Expr:
         """Bind one expression."""
 
-    def bind_known(self, node: ast.Expr) -> Bound:
+    def bind_known(self, node: ast.Expr) -> Expr:
         """The same; what is still unknown becomes text."""
 
-    def bind_condition(self, node: ast.Expr, what: str) -> Bound:
+    def bind_condition(self, node: ast.Expr, what: str) -> Expr:
         """Bind a boolean."""
 
-    def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Bound, bool, bool], ...]:
+    def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Expr, bool, bool], ...]:
         """The keys of an ORDER BY."""
 
-    def operator(self, name: str, left: Bound | None, right: Bound, position: int = 0) -> Bound:
+    def operator(self, name: str, left: Expr | None, right: Expr, position: int = 0) -> Expr:
         """An operator over bound arguments."""
 
 
@@ -112,7 +112,7 @@ def _whole(windows: Windows, spec: ast.WindowSpec) -> ast.WindowSpec:
     )
 
 
-def bind_call(binder: ExprBinder, node: ast.FunctionCall, windows: Windows) -> Bound:
+def bind_call(binder: ExprBinder, node: ast.FunctionCall, windows: Windows) -> Expr:
     """A call with OVER."""
     assert node.over is not None
     name = node.name[-1]
@@ -142,7 +142,7 @@ def bind_call(binder: ExprBinder, node: ast.FunctionCall, windows: Windows) -> B
     return WindowCall(result, name, tuple(args), None, None, partition, order, frame)
 
 
-def _signature(st: Statement, name: str, args: list[Bound], position: int) -> tuple[SqlType, list[Bound]]:
+def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> tuple[SqlType, list[Expr]]:
     """The result's type and the arguments as they are needed."""
     count = len(args)
     try:
@@ -167,7 +167,7 @@ def _signature(st: Statement, name: str, args: list[Bound], position: int) -> tu
     raise sql_error("42883", f"function {name}({names}) does not exist", position=position)
 
 
-def _frame(binder: ExprBinder, spec: ast.WindowSpec, order: tuple[tuple[Bound, bool, bool], ...]) -> Frame:
+def _frame(binder: ExprBinder, spec: ast.WindowSpec, order: tuple[tuple[Expr, bool, bool], ...]) -> Frame:
     frame, position = spec.frame, spec.pos
     if frame is None:
         return Frame()
@@ -212,11 +212,11 @@ def _offset(
     binder: ExprBinder,
     mode: str,
     bound: ast.FrameBound,
-    order: tuple[tuple[Bound, bool, bool], ...],
+    order: tuple[tuple[Expr, bool, bool], ...],
     position: int,
     *,
     first: bool,
-) -> tuple[Bound | None, Bound | None]:
+) -> tuple[Expr | None, Expr | None]:
     """A bound's distance, and with RANGE the value that far from the current row's."""
     if bound.offset is None:
         return None, None
@@ -250,7 +250,7 @@ def _defined_limit(end: str, limit: Any, value: Any) -> Any:
     return type(limit)(end) if limit != limit and value == value else limit
 
 
-def _measured(st: Statement, key: Bound) -> Bound | None:
+def _measured(st: BindContext, key: Expr) -> Expr | None:
     """A sort key as a value that distances are added to without overflow; None if it has none."""
     if key.type.oid in (INT8.oid, INT4.oid, 21):
         return coerce(st, key, NUMERIC, "i")
@@ -263,7 +263,7 @@ def _measured(st: Statement, key: Bound) -> Bound | None:
     return key if key.type.oid in (701, 1700, 1114, 1184, 1186) else None
 
 
-def add_windows(st: Statement, plan: Logical, exprs: list[Bound]) -> tuple[Logical, list[Bound]]:
+def add_windows(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
     """Operators for the window functions in `exprs`, and `exprs` over their columns."""
     calls: list[WindowCall] = []
     for expr in exprs:

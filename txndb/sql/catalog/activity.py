@@ -72,7 +72,7 @@ class RowLocks(msgspec.Struct, frozen=True):
     blockers: tuple[bytes, ...] = ()
 
 
-class Survey(msgspec.Struct):
+class ClusterActivity(msgspec.Struct):
     """Of one node, or of all that answered."""
 
     sessions: list[SessionState] = []

@@ -132,7 +132,7 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """Of a partial index: the hidden column that says whether a row is in it."""
     include: tuple[int, ...] = ()
     """Columns that its entries hold besides."""
-    nulls_asked: tuple[int, ...] = ()
+    reversed_nulls: tuple[int, ...] = msgspec.field(default=(), name="nulls_asked")
     """The places of key columns whose NULLs were asked for at the other end. They are where they always are: such an
     index finds rows as any does, and spares no sort by that order."""
     deferral: str = ""
@@ -146,10 +146,10 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """False while it is built concurrently: writers keep it, and nobody relies on it."""
     operators: tuple[str, ...] = ()
     """Of an EXCLUDE constraint: one for each column (`executor.exclusion`)."""
-    lasting_id: int = 0
+    stable_id: int = msgspec.field(default=0, name="lasting_id")
     """Of a partitioned table's: the id that it had first. Such an index is valid when every partition has its part."""
     parent_id: int = 0
-    """Of such a part: the `lasting_id` of the whole."""
+    """Of such a part: the `stable_id` of the whole."""
 
     @property
     def finds_by_key(self) -> bool:
@@ -303,7 +303,7 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     partition_key: tuple[KeyPart, ...] = ()
     bound: PartitionBound | None = None
     """Of a partition."""
-    referenced_above: bool = False
+    ancestor_is_referenced: bool = msgspec.field(default=False, name="referenced_above")
     """Of a partition: whether a foreign key refers to a table above it."""
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None

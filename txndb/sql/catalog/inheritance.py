@@ -59,7 +59,7 @@ def ancestors_of(catalog: Catalog, table: TableDesc) -> Iterator[TableDesc]:
         yield table
 
 
-def column_givers(catalog: Catalog, table: TableDesc, name: str) -> list[TableDesc]:
+def parents_with_column(catalog: Catalog, table: TableDesc, name: str) -> list[TableDesc]:
     """The parents from which it has a column."""
     return [parent for parent in parents_of(catalog, table) if name in shown_columns(parent)]
 
@@ -77,7 +77,7 @@ def check_givers(catalog: Catalog, table: TableDesc, name: str) -> list[TableDes
 def index_above(catalog: Catalog, table: TableDesc, index: IndexDesc) -> IndexDesc | None:
     """The parent's index of which a partition's is a part."""
     above = [one for parent in parents_of(catalog, table) for one in (parent.primary, *parent.indexes)]
-    return next((one for one in above if index.parent_id and one.lasting_id == index.parent_id), None)
+    return next((one for one in above if index.parent_id and one.stable_id == index.parent_id), None)
 
 
 def positions_in(other: TableDesc, table: TableDesc, positions: Iterable[int]) -> tuple[int, ...]:

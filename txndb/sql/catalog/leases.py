@@ -15,7 +15,7 @@ from typing import Protocol
 
 from txndb.errors import RetryError
 from txndb.ids import Timestamp
-from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog, raise_version, read_version
 from txndb.txn.api import ReadView, Txn
@@ -50,19 +50,19 @@ class CatalogLease:
         self.version = version
         self.not_before = not_before
         self._not_after = not_after
-        self.planned: dict[frozenset[Use], Catalog] = {}
+        self.planned: dict[frozenset[LookupKey], Catalog] = {}
         """What the plans use that were run, and where it was found. Each plan keeps its set, so that running it again
         adds nothing."""
-        self.noted: set[Use] = set()
+        self.noted: set[LookupKey] = set()
         """What was looked up while statements ran."""
-        self.changes: frozenset[Use] | None = None
+        self.changes: frozenset[LookupKey] | None = None
         """What its user's own DDL touches, once that is about to commit."""
 
-    def uses(self, touched: Collection[Use]) -> bool:
+    def uses(self, touched: Collection[LookupKey]) -> bool:
         """Whether its user uses any of these."""
         return not self.noted.isdisjoint(touched) or any(not p.isdisjoint(touched) for p in self.planned)
 
-    def may_use(self, uses: frozenset[Use]) -> bool:
+    def may_use(self, uses: frozenset[LookupKey]) -> bool:
         """Whether a statement may begin to use these under this lease."""
         return True
 

@@ -32,7 +32,7 @@ def datum_value(type_: SqlType, datum: Datum) -> Any:
     return None if datum.word else row_codec([type_.row_kind])[1](datum.stored)[0]
 
 
-class Division:
+class PartitionBounds:
     """The partitions of one table, by id."""
 
     def __init__(self, table: TableDesc, children: Sequence[TableDesc]) -> None:
@@ -116,11 +116,11 @@ def _after(point: Point) -> Point:
     return (*point, (2,))
 
 
-def division_of(catalog: Catalog, table: TableDesc) -> Division:
+def division_of(catalog: Catalog, table: TableDesc) -> PartitionBounds:
     """Made once per catalogue version. The partitions are not noted: no bound changes unless the table does."""
     found = catalog.derived.get(("division", table.id))
-    if not isinstance(found, Division):
-        found = catalog.derived["division", table.id] = Division(
+    if not isinstance(found, PartitionBounds):
+        found = catalog.derived["division", table.id] = PartitionBounds(
             table, children_of(catalog.noting(None), table)
         )
     return found

@@ -22,7 +22,7 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 
-Use = int | str | tuple[int, int, str]
+LookupKey = int | str | tuple[int, int, str]
 """An object or index by its id; a relation or index by database, schema and name; all others by `named` or as lists."""
 
 SHARED_OBJECTS: Final = "*"
@@ -34,7 +34,7 @@ def relations_of(database_id: int) -> str:
     return f"*{database_id}"
 
 
-def is_list(use: Use) -> bool:
+def is_list(use: LookupKey) -> bool:
     """Whether it is a whole list, which every change of one of its objects touches."""
     return isinstance(use, str) and use[0] == "*"
 
@@ -63,11 +63,11 @@ def functions_named(database_id: int, name: str) -> str:
     return named(f"function {database_id}", name)
 
 
-def ways_to(found: Descriptor) -> Collection[Use]:
+def lookup_keys(found: Descriptor) -> Collection[LookupKey]:
     """Every use that finds this object."""
     match found:
         case TableDesc(database_id=database, schema_id=schema):
-            ways: list[Use] = [found.id, (database, schema, found.name), relations_of(database)]
+            ways: list[LookupKey] = [found.id, (database, schema, found.name), relations_of(database)]
             for index in (found.primary, *found.indexes):
                 ways += [index.id, (database, schema, index.name)]
             return ways

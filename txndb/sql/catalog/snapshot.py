@@ -26,13 +26,13 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
-    Use,
+    LookupKey,
     functions_named,
+    lookup_keys,
     named,
     powers,
     powers_of,
     relations_of,
-    ways_to,
 )
 from txndb.sql.types.core import USER_TYPES, name_user_type, type_owner
 
@@ -63,7 +63,7 @@ class Catalog:
         self.descriptors: Mapping[int, Descriptor] = {
             d.id: d for d in sorted(descriptors, key=lambda d: d.id)
         }
-        self.noted: set[Use] | None = None
+        self.noted: set[LookupKey] | None = None
         """Where look-ups are noted; None: nowhere."""
         self.derived: dict[object, object] = {}
         """A memo for values computed from this catalogue (codecs, virtual rows), dropped with it."""
@@ -98,7 +98,7 @@ class Catalog:
             case SequenceDesc() | ViewDesc():
                 self._relations[descriptor.database_id, descriptor.schema_id, descriptor.name] = descriptor
 
-    def noting(self, noted: set[Use] | None) -> Catalog:
+    def noting(self, noted: set[LookupKey] | None) -> Catalog:
         """The same catalogue, which adds to `noted` what is looked up in it."""
         made = Catalog.__new__(Catalog)
         made.version, made.private, made.noted = self.version, self.private, noted
@@ -107,7 +107,7 @@ class Catalog:
         made._relations, made._indexes, made._types = self._relations, self._indexes, self._types
         return made
 
-    def note(self, uses: Iterable[Use]) -> None:
+    def note(self, uses: Iterable[LookupKey]) -> None:
         """Note what was looked up earlier, for an answer that was kept."""
         if self.noted is not None:
             self.noted.update(uses)
@@ -284,19 +284,19 @@ class Catalog:
         return made
 
 
-def touched(before: Catalog, after: Catalog) -> frozenset[Use]:
+def touched(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
     """What a change from the one to the other touches."""
     old, new = before.descriptors, after.descriptors
-    found: set[Use] = set()
+    found: set[LookupKey] = set()
     if old is not new:
         for was in old.values():
             now = new.get(was.id)
             if now is not was and now != was:
-                found.update(ways_to(was))
+                found.update(lookup_keys(was))
                 if powers(was) != powers(now):
                     found.add(powers_of(was.id))
                 if now is not None:
-                    found.update(ways_to(now))
+                    found.update(lookup_keys(now))
         for made in new.keys() - old.keys():
-            found.update(ways_to(new[made]))
+            found.update(lookup_keys(new[made]))
     return frozenset(found)

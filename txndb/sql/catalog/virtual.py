@@ -11,11 +11,11 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.sql.catalog.acl.checker import Authority, denied
+from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import USAGE, Owned
-from txndb.sql.catalog.activity import CopyProgress, IndexProgress, Survey
+from txndb.sql.catalog.activity import ClusterActivity, CopyProgress, IndexProgress
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
-from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse.keywords import words
 
@@ -60,7 +60,7 @@ class SessionInfo(msgspec.Struct):
     """The transaction of the statement that runs."""
     sessions: Any = None
     """All sessions (`session.registry`)."""
-    survey: Survey = msgspec.field(default_factory=Survey)
+    survey: ClusterActivity = msgspec.field(default_factory=ClusterActivity)
     """What they did when it last asked."""
     last_values: dict[int, int] = {}
     """The last value of each sequence that was used, as pg_sequences last read them."""
@@ -77,9 +77,9 @@ class SessionInfo(msgspec.Struct):
     identity: Any = None
     """What changes them (`session.identity`)."""
 
-    def authority(self, catalog: Catalog) -> Authority:
+    def authority(self, catalog: Catalog) -> AclChecker:
         """What the current user may."""
-        return Authority(catalog, self.database_id, self.role_id)
+        return AclChecker(catalog, self.database_id, self.role_id)
 
     def usable(self, catalog: Catalog, schemas: tuple[str, ...]) -> tuple[str, ...]:
         """Without those in which the current user may not look for names."""
@@ -182,7 +182,7 @@ class CatalogContext(msgspec.Struct, eq=False):
         key = ("right", self.info.role_id, self.info.database_id, found.id, any_of)
         kept: Any = self.catalog.derived.get(key)
         if kept is None:
-            noted: set[Use] = set()
+            noted: set[LookupKey] = set()
             allowed = self.info.authority(self.catalog.noting(noted)).has(found, any_of)
             kept = self.catalog.derived[key] = allowed, noted
         self.catalog.note(kept[1])

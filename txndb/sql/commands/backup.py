@@ -12,9 +12,9 @@ from typing import Any, Final
 from txndb.errors import DiskFullError, SnapshotTooOldError, TxndbError, sql_error
 from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.sql.backup.archive import Archive, BadFileError, Manifest, Target
-from txndb.sql.backup.backup import Taking, is_copied
-from txndb.sql.backup.protected_timestamps import Hold, Holds
-from txndb.sql.backup.restore import Restoring
+from txndb.sql.backup.backup import BackupJob, is_copied
+from txndb.sql.backup.protected_timestamps import Holds, ProtectedTimestamp
+from txndb.sql.backup.restore import RestoreJob
 from txndb.sql.backup.selection import Selection
 from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.catalog.descriptors import DatabaseDesc, SequenceDesc, TableDesc
@@ -196,10 +196,11 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
     holds = Holds(kv, archive.location.address)
     tables = [one for one in catalog.descriptors.values() if isinstance(one, TableDesc)]
     await _unless_full(
-        session, holds.add(Hold(at, tuple(t.id for t in tables if not is_copied(backup.target, t))))
+        session,
+        holds.add(ProtectedTimestamp(at, tuple(t.id for t in tables if not is_copied(backup.target, t)))),
     )
     try:
-        await Taking(kv, archive, backup).run(base, services.admin.ranges)
+        await BackupJob(kv, archive, backup).run(base, services.admin.ranges)
     except (TxndbError, asyncio.CancelledError) as error:
         services.host.spawn(_release(holds, at, at), "hold of a failed backup")
         if isinstance(error, SnapshotTooOldError) and base is not None:
@@ -255,7 +256,7 @@ async def _restore(session: Session, node: BackupStatement, archive: Archive, pa
     if last.cluster_version > session.services.kv.version_in_use:
         raise sql_error("0A000", f"the backup needs cluster version {last.cluster_version}")
     chain = await archive.chain(last)
-    restoring = Restoring(archive, chain, at or last.at)
+    restoring = RestoreJob(archive, chain, at or last.at)
     source = await restoring.read_catalogue()
 
     async def work(block: Block) -> None:

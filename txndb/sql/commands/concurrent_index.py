@@ -10,7 +10,7 @@ from txndb.errors import LockTimeoutError, RetryError, sql_error
 from txndb.ids import make_timestamp
 from txndb.sql.catalog.activity import IndexProgress
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.ddl.concurrent_index import Filling
+from txndb.sql.ddl.concurrent_index import IndexBackfill
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
@@ -35,14 +35,14 @@ class _BuiltError(Exception):
     """Another session has finished the index."""
 
 
-class Building:
+class ConcurrentIndexBuild:
     """Of one index that writers keep already."""
 
     def __init__(self, session: Session, table_id: int, index_id: int) -> None:
         self._session = session
         self._transactions = session.transactions
         self._progress = IndexProgress(table_id, index_id)
-        self._filling: Filling | None = None
+        self._filling: IndexBackfill | None = None
         self._rows = STEP_ROWS
 
     async def run(self, lock_wait_us: int) -> None:
@@ -105,7 +105,7 @@ class Building:
             )
         return bool(done)
 
-    async def _open(self, block: Block) -> tuple[DdlContext, Filling]:
+    async def _open(self, block: Block) -> tuple[DdlContext, IndexBackfill]:
         c = await ddl_context(self._session, block, "CREATE INDEX")
         table = c.catalog.by_id(self._progress.table_id)
         indexes = table.indexes if isinstance(table, TableDesc) else ()
@@ -117,5 +117,5 @@ class Building:
         if index.valid:
             raise _BuiltError
         if self._filling is None or self._filling.table is not table:
-            self._filling = Filling(c, table, index)
+            self._filling = IndexBackfill(c, table, index)
         return c, self._filling

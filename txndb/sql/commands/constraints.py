@@ -64,7 +64,7 @@ def _find(catalog: Catalog, info: Any, name: ast.Name, *, deferred: bool) -> lis
 
 def _with_copies(tables: list[TableDesc], ids: list[int]) -> list[int]:
     """These constraints, and what stands for them in partitions."""
-    lasting = {index.id: index.lasting_id for table in tables for index in table.indexes}
+    lasting = {index.id: index.stable_id for table in tables for index in table.indexes}
     parts: list[Any] = [
         one for t in tables for some in (t.indexes, t.foreign_keys, t.triggers) for one in some
     ]

@@ -8,7 +8,7 @@ from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID
-from txndb.sql.commands.concurrent_index import Building, ddl_context
+from txndb.sql.commands.concurrent_index import ConcurrentIndexBuild, ddl_context
 from txndb.sql.commands.options import must_know_options
 from txndb.sql.ddl.context import Outcome
 from txndb.sql.ddl.dispatch import run_ddl
@@ -67,7 +67,7 @@ async def run_ddl_statement(
         lambda own: _ddl_in(session, node, source, own), lock_wait_us=wait_us
     )
     for table_id, index_id in outcome.unbuilt:
-        await Building(session, table_id, index_id).run(wait_us)
+        await ConcurrentIndexBuild(session, table_id, index_id).run(wait_us)
     return Result(outcome.tag)
 
 

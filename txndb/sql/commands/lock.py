@@ -19,8 +19,8 @@ from typing import Any
 
 from txndb.encoding.keys import index_prefix, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.scope import Statement
-from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import DELETE, INSERT, SELECT, TRUNCATE, UPDATE
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.inheritance import family_of
@@ -43,7 +43,7 @@ async def lock_tables(
     if block is None:
         raise sql_error("25P01", "LOCK TABLE can only be used in transaction blocks")
     context = session.context
-    st = Statement(await block.noting_catalog(), context.info, session.services.virtual, [], context.env)
+    st = BindContext(await block.noting_catalog(), context.info, session.services.virtual, [], context.env)
     tables = [table for name in node.names for table in _tables_of(st, name, node)]
     if node.mode == "ACCESS SHARE":
         return Result("LOCK TABLE")
@@ -59,7 +59,7 @@ async def lock_tables(
     return Result("LOCK TABLE")
 
 
-def _tables_of(st: Statement, name: ast.Name, node: ast.LockTables) -> Iterator[TableDesc]:
+def _tables_of(st: BindContext, name: ast.Name, node: ast.LockTables) -> Iterator[TableDesc]:
     """The table, or those that a view reads."""
     found = st.find_relation(ast.Name(name.parts))
     if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
@@ -71,7 +71,7 @@ def _tables_of(st: Statement, name: ast.Name, node: ast.LockTables) -> Iterator[
 
 
 def _allowed(
-    st: Statement, may: Authority, found: TableDesc | ViewDesc, mode: str, *, only: bool = False
+    st: BindContext, may: AclChecker, found: TableDesc | ViewDesc, mode: str, *, only: bool = False
 ) -> Iterator[TableDesc]:
     writing = UPDATE + DELETE + TRUNCATE
     may.must_have(found, {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}.get(mode, writing))

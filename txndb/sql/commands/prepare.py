@@ -12,7 +12,7 @@ from txndb.errors import sql_error
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.deparse import deparse
 from txndb.sql.binder.domains import find_domain
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
@@ -35,7 +35,7 @@ async def prepare(
     with reading(session.services, block) as used:
         context = session.context
         catalog = await used.noting_catalog()
-        statement = Statement(catalog, context.info, session.services.virtual, [], context.env)
+        statement = BindContext(catalog, context.info, session.services.virtual, [], context.env)
         given = tuple(resolve_type_name(statement, t) for t in node.types)
         constrained = []
         for number, (name, type_) in enumerate(zip(node.types, given, strict=True), 1):

@@ -21,7 +21,7 @@ from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.functions.resolve import POLYMORPHIC
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CreateAggregate, Formal
-from txndb.sql.plan.expr import Bound, Call, Col
+from txndb.sql.plan.expr import Call, Col, Expr
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import UUID, SqlType, type_by_oid
 
@@ -116,7 +116,7 @@ def _computation(
     return AggregateDesc(state_oid, step, final, start, extra), general.get(call.type.oid, call.type.oid)
 
 
-def _callee(c: DdlContext, name: ast.TypeName, args: Sequence[Bound]) -> tuple[Callee, Call]:
+def _callee(c: DdlContext, name: ast.TypeName, args: Sequence[Expr]) -> tuple[Callee, Call]:
     c.statement().schemas_of(name.parts, name.pos)  # 42501: the call below is in nobody's statement
     call = plain_call(ExprBinder(c.statement(), Scope(), no_rows).applied(name.parts, args))
     return Callee(called_id(call), "" if called_id(call) else name.name), call

@@ -19,7 +19,7 @@ from txndb.sql.ddl.create import add_sequence, check_name_free
 from txndb.sql.ddl.defaults import must_name_relations
 from txndb.sql.ddl.lookup import maybe_table, schema_id_of
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
-from txndb.sql.ddl.recursion.actions import Descent
+from txndb.sql.ddl.recursion.actions import AlterRecursion
 from txndb.sql.ddl.recursion.indexes import attach_index
 from txndb.sql.ddl.stored import kept_default, with_renamed_column
 from txndb.sql.ddl.triggers import enable_trigger, without_triggers_of
@@ -55,7 +55,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
     for action in sorted(node.actions, key=_turn):
         table = table_of(c.catalog, table.id)
         if table.strategy or table.parent_ids or table.child_ids:
-            await Descent(c, _perform, only=node.table.only).alter(table, action)
+            await AlterRecursion(c, _perform, only=node.table.only).alter(table, action)
         else:
             await _perform(c, table, action)
     return f"ALTER {node.kind}"

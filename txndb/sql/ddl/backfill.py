@@ -88,7 +88,7 @@ class IndexWriter:
         """Write what has gathered."""
         if not self.side:
             self.side = True
-            await write_aside(self.kv, self._marks)
+            await ingest_batch(self.kv, self._marks)
             # Locked until the DDL ends: else a collector takes the new entries for garbage.
             await self.txn.lock([key for key, _ in self._marks])
             self.owned = True
@@ -100,7 +100,7 @@ class IndexWriter:
             await self._written()
             self._writing = asyncio.create_task(self._ingest(pending))
         else:
-            await write_aside(self.kv, pending)
+            await ingest_batch(self.kv, pending)
 
     async def _ingest(self, pending: list[Write]) -> None:
         """In order, for neighbours cost the engine less."""
@@ -148,7 +148,7 @@ class IndexWriter:
         except RetryError:
             # With the lock on the marks gone, a collector may have finished before the last entries came.
             await self.txn.rollback()
-            await write_aside(self.kv, self._marks)
+            await ingest_batch(self.kv, self._marks)
             raise
         for key, _ in self._marks:
             self.txn.delete(key)
@@ -161,7 +161,7 @@ def _size(write: Write) -> int:
     return len(key) + len(value)
 
 
-async def write_aside(kv: KV, writes: list[Write]) -> None:
+async def ingest_batch(kv: KV, writes: list[Write]) -> None:
     """One transaction of its own."""
 
     async def write(txn: Txn) -> None:
@@ -205,7 +205,7 @@ async def each_row(c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], A
     without its entry (rule D7)."""
     start, end = codec.primary.start, codec.primary.end
     pages = make_program(codec, codec.primary, {}, (), Codegen({}, 0), AllRows())
-    if pages is None or not c.txn.may_digest(start, end):
+    if pages is None or not c.txn.can_push_down(start, end):
         async for batch in c.txn.scan(start, end):
             await fn([codec.decode(value) for _, value in batch])
         return

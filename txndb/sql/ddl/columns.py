@@ -49,7 +49,7 @@ from txndb.sql.ddl.stored import (
 from txndb.sql.executor.codegen import Batch, Codegen, row_tuple
 from txndb.sql.executor.table import Row, TableCodec, column_type
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound, Const, is_volatile
+from txndb.sql.plan.expr import Const, Expr, is_volatile
 from txndb.sql.types.core import USER_TYPES
 
 
@@ -112,7 +112,7 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
         elif isinstance(constraint, ast.Check):
             later.append(constraint)
     source = next((g.expr for g in definition.constraints if isinstance(g, ast.Generated) and g.expr), None)
-    default: Bound | None
+    default: Expr | None
     if source is not None:
         default, each = bind_generated(c, table, column, source), True
         column = kept_generated(c, table, column)
@@ -135,12 +135,12 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     return changed
 
 
-def _is_for_each_row(column: ColumnDesc, default: Bound) -> bool:
+def _is_for_each_row(column: ColumnDesc, default: Expr) -> bool:
     """The text of a user's type cannot be read without the catalogue, and a domain judges only rows that there are."""
     return is_volatile(default) or column.type_oid >= USER_TYPES or bool(column.domain_id)
 
 
-def _own_default(c: DdlContext, column: ColumnDesc) -> Bound | None:
+def _own_default(c: DdlContext, column: ColumnDesc) -> Expr | None:
     """The column's default as an expression over the catalogue as it is now, its own sequence included."""
     if column.default is None and not column.domain_id:
         return None
@@ -148,7 +148,7 @@ def _own_default(c: DdlContext, column: ColumnDesc) -> Bound | None:
     return must_name_relations(c, default_of(c.statement(), column))
 
 
-def _missing(c: DdlContext, column: ColumnDesc, default: Bound) -> str | None:
+def _missing(c: DdlContext, column: ColumnDesc, default: Expr) -> str | None:
     """The default, evaluated once: older rows have that value for ever (rule D8)."""
     (value,) = row_tuple(Codegen({}, 0), (default,))((), (), c.env)
     return None if value is None else types.format_text(column_type(column), value)
@@ -304,7 +304,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     return again(c, changed)
 
 
-def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Bound:
+def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Expr:
     """The new value, over the table's columns."""
     binder = check_binder(c, table, "transform expressions")
     source = action.using if action.using is not None else ast.ColumnRef((new.name,))
@@ -348,7 +348,7 @@ def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc
     return new
 
 
-async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Bound) -> TableDesc:
+async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
     """The table with its rows and indexes written anew, the column with its new value."""
     first = await allocate_ids(c.kv, 1 + len(table.indexes))
     renewed, held = _held_again(c, with_column(table, new), new.name)

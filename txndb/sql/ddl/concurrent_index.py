@@ -33,7 +33,7 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
     rows: int = 0
 
 
-class Filling:
+class IndexBackfill:
     """One index of one version of its table."""
 
     def __init__(self, c: DdlContext, table: TableDesc, index: IndexDesc) -> None:

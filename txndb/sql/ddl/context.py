@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.scope import Statement
-from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import Owned, new_acl
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, Descriptor, IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
@@ -52,7 +52,7 @@ class DdlContext:
         """Tables and their indexes that are to be filled after the commit."""
 
     @property
-    def authority(self) -> Authority:
+    def authority(self) -> AclChecker:
         """What the current user may, by the catalogue as it is by now."""
         return self.info.authority(self.catalog)
 
@@ -80,10 +80,10 @@ class DdlContext:
         finally:
             self.info = shared
 
-    def inspecting(self, catalog: Catalog | None = None) -> Statement:
+    def inspecting(self, catalog: Catalog | None = None) -> BindContext:
         """For finding out what a kept text means, whoever asks."""
         info = msgspec.structs.replace(self.info, role_id=ROOT_ROLE_ID)
-        made = Statement(catalog or self.catalog, info, self.virtual, [], self.env)
+        made = BindContext(catalog or self.catalog, info, self.virtual, [], self.env)
         made.demands.with_policies = False
         return made
 
@@ -113,9 +113,9 @@ class DdlContext:
             )
         self.cascaded += dependents
 
-    def statement(self, catalog: Catalog | None = None) -> Statement:
+    def statement(self, catalog: Catalog | None = None) -> BindContext:
         """For binding expressions."""
-        made = Statement(catalog or self.catalog, self.info, self.virtual, list(self.param_types), self.env)
+        made = BindContext(catalog or self.catalog, self.info, self.virtual, list(self.param_types), self.env)
         made.variables = self.variables
         return made
 

@@ -444,7 +444,7 @@ def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids
         made = msgspec.structs.replace(
             index,
             id=next(ids),
-            lasting_id=0,
+            stable_id=0,
             parent_id=0,
             valid=True,
             name=choose_name(table.c, table.schema_id, parts, suffix, table.taken),

@@ -9,7 +9,7 @@ from txndb.sql.catalog.descriptors import ColumnDesc
 from txndb.sql.catalog.names import CatalogNames, split_name
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.plan.expr import Bound, Call, Const, walk
+from txndb.sql.plan.expr import Call, Const, Expr, walk
 from txndb.sql.types.core import REGCLASS, UNKNOWN
 
 _SEQUENCE: Final = re.compile(r"\b((?:nextval|currval|setval)\()'((?:[^']|'')+)'(?=(?:::regclass)?[,)])")
@@ -20,7 +20,7 @@ def sequences_of(column: ColumnDesc) -> set[str]:
     return {split_name(name.replace("''", "'"))[-1] for _, name in _SEQUENCE.findall(column.default or "")}
 
 
-def must_name_relations(c: DdlContext, default: Bound) -> Bound:
+def must_name_relations(c: DdlContext, default: Expr) -> Expr:
     """42P01 where a sequence or table that a default names does not exist: it would fail at the first row."""
     names = CatalogNames(CatalogContext(c.catalog, c.info, None, c.virtual))
     for node in walk(default):

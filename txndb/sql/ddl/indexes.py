@@ -27,7 +27,7 @@ from txndb.sql.ddl.lookup import find_table, schema_id_of
 from txndb.sql.ddl.stored import bind_index_expression, kept_generated
 from txndb.sql.executor.codegen import Batch, Codegen, Row
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Bound
+from txndb.sql.plan.expr import Expr
 from txndb.sql.types import gin_keys
 from txndb.sql.types.core import BOOL, UNKNOWN, element_of, type_by_oid
 from txndb.sql.types.ordering import compares
@@ -36,7 +36,7 @@ _ORDERED = re.compile(
     r"((ci)?text|varchar|bpchar|name|oid|int[248]|float[48]|numeric|bool|date|time(stamp)?(tz)?|interval|uuid|bytea"
     r"|inet|cidr|(var)?bit|jsonb|array|enum|range|record)(_pattern|_minmax)?_ops"
 )
-Values = dict[int, Bound]
+Values = dict[int, Expr]
 """What new columns hold, by position, over the columns there were."""
 
 
@@ -151,7 +151,7 @@ def _defined(
         nulls_distinct=node.nulls_distinct,
         where=where,
         include=include,
-        nulls_asked=tuple(
+        reversed_nulls=tuple(
             at
             for at, element in enumerate(node.elements)
             if element.nulls is not None and (element.nulls == "FIRST") is not element.descending
@@ -181,7 +181,7 @@ async def reindex(c: DdlContext, node: ast.Reindex) -> str:
 
 async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc], node: ast.Reindex) -> None:
     if table.strategy:
-        wholes = {index.lasting_id for index in chosen}
+        wholes = {index.stable_id for index in chosen}
         for child in children_of(c.catalog, table):
             await _reindex(
                 c, child, [i for i in child.indexes if node.kind == "TABLE" or i.parent_id in wholes], node
@@ -254,7 +254,7 @@ def _key_column(
 
 
 def _held(
-    c: DdlContext, table: TableDesc, expr: ast.Expr, bound: Bound, values: Values
+    c: DdlContext, table: TableDesc, expr: ast.Expr, bound: Expr, values: Values
 ) -> tuple[TableDesc, int]:
     """The table with a hidden column for an expression, and its position; another index may have it already."""
     c.needs("indexes over expressions, and partial ones,", expr.pos)

@@ -7,7 +7,7 @@ from txndb.errors import sql_error
 from txndb.sql import types
 from txndb.sql.binder.dml import assign, no_rows
 from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
@@ -53,7 +53,7 @@ def split_keys(
                 raise sql_error(
                     "42601", "SPLIT AT has more values than the index has columns", position=node.pos
                 )
-            st = Statement(catalog, info, virtual, [], x.env)
+            st = BindContext(catalog, info, virtual, [], x.env)
             binder = ExprBinder(st, Scope(), no_rows, clause="SPLIT AT")
             bound = [
                 assign(st, binder.bind(e), table.column_at(p), e.pos)

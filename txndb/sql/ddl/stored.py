@@ -19,7 +19,7 @@ from txndb.sql.binder.coerce import MOMENTS, coerce
 from txndb.sql.binder.deparse import quote_literal
 from txndb.sql.binder.dml import assign, bind_default, column_type, next_value_text, parse_expression
 from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import quote_identifier
@@ -28,7 +28,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.tokens import with_strings
-from txndb.sql.plan.expr import Bound, Call, Col, IsDistinct, Untyped, walk
+from txndb.sql.plan.expr import Call, Col, Expr, IsDistinct, Untyped, walk
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.core import REG_OIDS, SqlType, element_of
 
@@ -37,7 +37,7 @@ DOTTED_NAME: Final = re.compile(rf"(?:{IDENTIFIER}\s*\.\s*)*({IDENTIFIER})")
 """A name as it is written; its last part."""
 
 
-def written_out(st: Statement, text: str, bind: Callable[[ast.Expr], object]) -> str:
+def written_out(st: BindContext, text: str, bind: Callable[[ast.Expr], object]) -> str:
     """The expression with its dates and times written out; `bind` binds it in `st`."""
     sql = _SELECT + text
     (statement,) = parse(sql)
@@ -53,7 +53,7 @@ def written_out(st: Statement, text: str, bind: Callable[[ast.Expr], object]) ->
     return for_all_sessions(st, sql.removeprefix(_SELECT))
 
 
-def for_all_sessions(st: Statement, text: str) -> str:
+def for_all_sessions(st: BindContext, text: str) -> str:
     """The expression with every schema but public; sequences, which are looked up when it runs, with that too."""
     catalog, here = st.catalog, st.info.database_id
     public = Namespace(catalog, here)
@@ -61,7 +61,7 @@ def for_all_sessions(st: Statement, text: str) -> str:
     return public.expression_for(Namespace(catalog, here, ()), text, ("regclass",))
 
 
-def with_regclass_schemas(st: Statement, sql: str) -> str:
+def with_regclass_schemas(st: BindContext, sql: str) -> str:
     """Statements in which no reader's search path chooses what a `regclass` constant means."""
     catalog, here = st.catalog, st.info.database_id
     writer = Namespace(catalog, here, st.info.path_to_keep(catalog))
@@ -94,7 +94,7 @@ def kept_generated(c: DdlContext, table: TableDesc, column: ColumnDesc) -> Colum
     return msgspec.structs.replace(column, generated=text)
 
 
-def bind_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> Bound:
+def bind_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> Expr:
     """What a column is generated from, over the table's columns; refused where PostgreSQL does."""
     binder = check_binder(c, table, "column generation expressions")
     value = binder.bind(expr)
@@ -114,7 +114,7 @@ def bind_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, expr: as
     return bound
 
 
-def _may_change(c: DdlContext, node: Bound) -> bool:
+def _may_change(c: DdlContext, node: Expr) -> bool:
     """Whether a node's value may depend on the session. A literal's does not if it is of a date or time, which is
     stored written out, or a label, which means one value. The test of a domain changes no value."""
     node = node.equal if isinstance(node, IsDistinct) else node
@@ -131,7 +131,7 @@ def _reads_session(c: DdlContext, type_: SqlType, *, is_field: bool = False) -> 
     return any(_reads_session(c, field, is_field=True) for _, field in fields_of(c.catalog, type_))
 
 
-def bind_index_expression(c: DdlContext, table: TableDesc, expr: ast.Expr, what: str) -> Bound:
+def bind_index_expression(c: DdlContext, table: TableDesc, expr: ast.Expr, what: str) -> Expr:
     """An expression, or the condition, of an index over the table's columns."""
     binder = check_binder(c, table, what)
     bound = binder.bind_condition(expr, "WHERE") if what == "index predicates" else binder.bind_known(expr)
@@ -222,7 +222,7 @@ def check_binder(c: DdlContext, table: TableDesc, clause: str = "check constrain
     return ExprBinder(c.statement(), scope, _no_subquery, clause=clause)
 
 
-def bind_checks(c: DdlContext, table: TableDesc) -> list[Bound]:
+def bind_checks(c: DdlContext, table: TableDesc) -> list[Expr]:
     """The table's CHECK conditions."""
     binder = check_binder(c, table)
     return [binder.bind_condition(parse_expression(check.expression), "CHECK") for check in table.checks]

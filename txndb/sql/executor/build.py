@@ -25,14 +25,14 @@ from txndb.sql.executor.codegen import (
 )
 from txndb.sql.executor.effects import Effects, SharedOnDemand, with_effects_above
 from txndb.sql.executor.operators import base as ops
-from txndb.sql.executor.operators.aggregate import DigestedAggregate, aggregate_operator
+from txndb.sql.executor.operators.aggregate import FinalAggregate, aggregate_operator
 from txndb.sql.executor.operators.append import Append
 from txndb.sql.executor.operators.apply import Apply, KeyedRows
 from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.function_scan import function_rows, one_by_one
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
 from txndb.sql.executor.operators.join import HashJoin, LoopJoin
-from txndb.sql.executor.operators.lock_rows import Claims, Target
+from txndb.sql.executor.operators.lock_rows import LockRows, Target
 from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
 from txndb.sql.executor.operators.scan import BoundsCode, LookupJoin, PointScan, SpanScan, VirtualScan
@@ -42,12 +42,12 @@ from txndb.sql.executor.operators.values import plain_rows
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.pushdown import Groups, can_digest
 from txndb.sql.executor.pushdown import Rows as AllRows
-from txndb.sql.executor.read_committed import Chosen, KeysOf
+from txndb.sql.executor.read_committed import KeysOf, LockAndRecheck
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.sizes import short_key
 from txndb.sql.executor.table import TableCodec, table_codec
 from txndb.sql.plan import physical as ph
-from txndb.sql.plan.expr import OUTER_PARAM, Bound, Call, Case, Col, Const, Places, columns_of, is_volatile
+from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, Places, columns_of, is_volatile
 from txndb.sql.types import group_key, sort_key
 from txndb.sql.types.core import BOOL
 
@@ -79,7 +79,7 @@ class Builder:
             node = with_effects_above(node)
         return _BUILDERS[type(node)](self, node)
 
-    def _input(self, node: ph.Physical, exprs: Sequence[Bound]) -> ops.Operator:
+    def _input(self, node: ph.Physical, exprs: Sequence[Expr]) -> ops.Operator:
         """The input of an operator that evaluates `exprs` for each row."""
         return (
             self.effects.input_of(exprs, partial(self.build, node))
@@ -98,7 +98,7 @@ class Builder:
             return built
         alone = self._locking == before + 1
         keys_of = keys_of if target is None else target.primary.unique_keys
-        return Chosen(built, keys_of if alone else None)
+        return LockAndRecheck(built, keys_of if alone else None)
 
     # --- leaves
 
@@ -192,7 +192,7 @@ class Builder:
             return ops.Singly(*(ops.Constant(self.constant((row,))) for row in node.exprs))
         return ops.Constant(self.constant(node.exprs))
 
-    def constant(self, exprs: Sequence[Sequence[Bound]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
+    def constant(self, exprs: Sequence[Sequence[Expr]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
         """`(_, p, ctx) -> rows` of expressions without columns."""
         return plain_rows(exprs, self.param_count) or row_list(self.gen(), exprs)
 
@@ -201,7 +201,7 @@ class Builder:
     def _filter(self, node: ph.FilterRows) -> ops.Operator:
         below = self._input(node.input, node.conditions)
         if _is_gate(node):
-            return ops.Gate(below, row_condition(self.gen(), node.conditions))
+            return ops.OneTimeFilter(below, row_condition(self.gen(), node.conditions))
         return ops.Filter(below, batch_filter(self.gen(node.input), node.conditions))
 
     def _project(self, node: ph.ProjectRows) -> ops.Operator:
@@ -227,7 +227,7 @@ class Builder:
         order = Order([(item.descending, item.nulls_first) for item in node.items])
         return Sort(self.build(node.input), keys, order, wanted)
 
-    def _sort_key(self, below: ph.Physical, expr: Bound) -> Batch:
+    def _sort_key(self, below: ph.Physical, expr: Expr) -> Batch:
         """What rows are compared by; None for NULL."""
         gen = self.gen(below)
         source = gen.value(expr)
@@ -242,7 +242,7 @@ class Builder:
         return Distinct(self.build(node.input), self.group_keys(node.input, node.keys))
 
     def group_keys(
-        self, below: ph.Physical, exprs: Sequence[Bound], *, join: bool = False, short: bool = False
+        self, below: ph.Physical, exprs: Sequence[Expr], *, join: bool = False, short: bool = False
     ) -> Batch:
         """Hashable keys, equal exactly when SQL's grouping says so. For joins: None if any part is NULL. With `short`,
         long values are replaced by their digests; keys that are compared with each other must agree in that."""
@@ -304,7 +304,7 @@ class Builder:
             groups = Groups(node.keys, node.aggregates)
             program = make_program(below.table, below.index, scan.layout, scan.filters, self.gen(), groups)
             if program is not None:
-                return DigestedAggregate(whole, below, program, node)
+                return FinalAggregate(whole, below, program, node)
         return whole
 
     def _apply(self, node: ph.ApplyRows) -> ops.Operator:
@@ -344,7 +344,7 @@ class Builder:
             Target(self.catalog, target, [node.layout[column.id] for column in target.key])
             for target in node.targets
         ]
-        return Claims(self.build(node.input), targets, wanted=wanted)
+        return LockRows(self.build(node.input), targets, wanted=wanted)
 
     def _recursive(self, node: ph.RecursiveRows) -> ops.Operator:
         columns = {slot: column for column, slot in node.layout.items()}
@@ -362,7 +362,7 @@ class Builder:
 
     # --- joins
 
-    def _condition(self, node: ph.Physical, conditions: Sequence[Bound]) -> Any:
+    def _condition(self, node: ph.Physical, conditions: Sequence[Expr]) -> Any:
         if not conditions:
             return None
         gen = Codegen(node.layout, self.param_count)
@@ -411,24 +411,24 @@ class Builder:
 
 
 def _projection(
-    below: ops.Operator, gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()
+    below: ops.Operator, gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr] = ()
 ) -> ops.Operator:
     if any(map(may_widen, exprs)):
         return ops.WideProject(below, bounded_project(gen, exprs, conditions))
     return ops.Project(below, batch_project(gen, exprs, conditions))
 
 
-def _any_wide(left: Sequence[Bound], right: Sequence[Bound]) -> bool:
+def _any_wide(left: Sequence[Expr], right: Sequence[Expr]) -> bool:
     """Whether either side of a join computes a key that may be of any size."""
     return any(map(may_widen, (*left, *right)))
 
 
-def _over_projection(node: ph.HashAggregate) -> tuple[list[Bound], ph.HashAggregate]:
+def _over_projection(node: ph.HashAggregate) -> tuple[list[Expr], ph.HashAggregate]:
     """Split an aggregation into the expressions that it reads, and an aggregation of their values."""
-    exprs: list[Bound] = []
+    exprs: list[Expr] = []
     places = Places()
 
-    def column(expr: Bound, condition: Bound | None = None) -> Bound:
+    def column(expr: Expr, condition: Expr | None = None) -> Expr:
         if condition is not None:  # The arguments are not evaluated for rows that FILTER drops.
             expr = Case(expr.type, ((condition, expr),), Const(expr.type, None))
         if places.add(expr):

@@ -33,13 +33,13 @@ from txndb.sql.functions.arrays import array_of_arrays
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     And,
-    Bound,
     Call,
     Case,
     Coalesce,
     Col,
     Const,
     Each,
+    Expr,
     Extreme,
     InList,
     InSet,
@@ -90,7 +90,7 @@ class Codegen:
         self.namespace: dict[str, Any] = dict(source_namespace())
         self.preamble: list[str] = []
         self._params: dict[int, str] = {}
-        self._hoisted: dict[tuple[str | int, ...], list[tuple[Bound, str]]] = {}
+        self._hoisted: dict[tuple[str | int, ...], list[tuple[Expr, str]]] = {}
         """Casts computed once, by name and parameters: IN with thousands of parameters has as many of them."""
         self._hoists = 0
         self._operands: list[str] = []
@@ -128,7 +128,7 @@ class Codegen:
 
     # --- values
 
-    def nullable(self, expr: Bound) -> bool:
+    def nullable(self, expr: Expr) -> bool:
         """Whether the value can be NULL, as far as is known."""
         match expr:
             case Const():
@@ -141,7 +141,7 @@ class Codegen:
                 return any(self.nullable(a) for a in expr.children())
         return True
 
-    def value(self, expr: Bound) -> str:
+    def value(self, expr: Expr) -> str:
         """An expression giving the value."""
         yield_point()
         self._nodes += 1
@@ -163,13 +163,13 @@ class Codegen:
         self._depth -= 1
         return source
 
-    def _is_full(self, expr: Bound) -> bool:
+    def _is_full(self, expr: Expr) -> bool:
         """Whether the function has no room left for the expression."""
         if self._depth < FUNCTION_DEPTH and self._nodes < FUNCTION_NODES:
             return False
         return next(islice(walk(expr), SMALL_NODES, None), None) is not None
 
-    def _separately(self, make: Callable[[Codegen, Bound], str], expr: Bound) -> str:
+    def _separately(self, make: Callable[[Codegen, Expr], str], expr: Expr) -> str:
         """Compile the expression as a function of its own, and return the source of a call to it."""
         part = Codegen(self.layout, self.param_count, self.nonnull)
         part.cell, part.may_yield, part._guards = self.cell, self.may_yield, self._guards
@@ -185,7 +185,7 @@ class Codegen:
         )
         return f"{name}({arguments})"
 
-    def items(self, exprs: Sequence[Bound]) -> str:
+    def items(self, exprs: Sequence[Expr]) -> str:
         """The values as the inside of a tuple, list or set display."""
         if len(exprs) <= LIST_ITEMS_MAX:
             return "".join([f"{self.value(e)}, " for e in exprs])
@@ -205,7 +205,7 @@ class Codegen:
             return repr(value) if value >= 0 else f"({value!r})"
         return self.bind(value)
 
-    def _hoistable(self, expr: Bound) -> bool:
+    def _hoistable(self, expr: Expr) -> bool:
         """A cast of a parameter: the same for all rows of a batch."""
         return (
             isinstance(expr, Call)
@@ -215,7 +215,7 @@ class Codegen:
             and all(isinstance(a, Param | Const) or self._hoistable(a) for a in expr.args)
         )
 
-    def _later(self, make: Callable[[Bound], str], exprs: Sequence[Bound]) -> list[str]:
+    def _later(self, make: Callable[[Expr], str], exprs: Sequence[Expr]) -> list[str]:
         """The sources of several of which the first alone is surely evaluated."""
         made = [make(exprs[0])]
         self._guards += 1
@@ -316,7 +316,7 @@ class Codegen:
             f"or ({left} is not None and {right} is not None and not {self._plain_call(equal)})))"
         )
 
-    def _keyed(self, expr: Bound) -> str:
+    def _keyed(self, expr: Expr) -> str:
         """The value as sets compare it: NaN equals itself."""
         key = group_key(expr.type)
         return self.value(expr) if key is None else f"{self.bind(key, 'key')}({self.value(expr)})"
@@ -414,7 +414,7 @@ class Codegen:
 
     # --- conditions
 
-    def truth(self, expr: Bound) -> str:
+    def truth(self, expr: Expr) -> str:
         """An expression that is truthy exactly when `expr` is TRUE."""
         if self._is_full(expr):
             return self._separately(Codegen.truth, expr)
@@ -435,7 +435,7 @@ class Codegen:
         self._depth -= 1
         return source
 
-    def falsity(self, expr: Bound) -> str:
+    def falsity(self, expr: Expr) -> str:
         """An expression that is truthy exactly when `expr` is FALSE."""
         if self._is_full(expr):
             return self._separately(Codegen.falsity, expr)
@@ -455,7 +455,7 @@ class Codegen:
         self._depth -= 1
         return source
 
-    def condition(self, conditions: Sequence[Bound]) -> str:
+    def condition(self, conditions: Sequence[Expr]) -> str:
         """All of them TRUE."""
         return " and ".join(self.truth(c) for c in _regrouped(And(BOOL, tuple(conditions)))) or "True"
 
@@ -485,7 +485,7 @@ def cannot_fail(cast: Call) -> bool:
     return target.kind in ("decimal", "float") or target.length >= source.length
 
 
-def _of_outer(expr: Bound) -> bool:
+def _of_outer(expr: Expr) -> bool:
     return any(isinstance(node, Param) and node.index >= OUTER_PARAM for node in walk(expr))
 
 
@@ -497,14 +497,14 @@ def _groups(items: Sequence[T]) -> list[tuple[T, ...]]:
     return [tuple(items[at : at + size]) for at in range(0, len(items), size)]
 
 
-def _regrouped(expr: And | Or | Coalesce) -> Sequence[Bound]:
+def _regrouped(expr: And | Or | Coalesce) -> Sequence[Expr]:
     """Return a short list of arguments that mean the same: these operations are associative."""
     if len(expr.args) <= LIST_ITEMS_MAX:
         return expr.args
     return [expr.with_children(group) if len(group) > 1 else group[0] for group in _groups(expr.args)]
 
 
-def _case_in_groups(expr: Case) -> Bound:
+def _case_in_groups(expr: Case) -> Expr:
     """Rewrite a long CASE as the COALESCE of short ones. Results are wrapped in tuples, for they may be NULL."""
     no_arm = Const(RECORD, None)
     arms = [(condition, _Tuple(RECORD, (result,))) for condition, result in expr.whens]
@@ -516,16 +516,16 @@ def _case_in_groups(expr: Case) -> Bound:
     return Call(expr.type, "case", (chosen,), itemgetter(0), "{0}[0]", strict=False)
 
 
-class _Tuple(Bound, frozen=True):
+class _Tuple(Expr, frozen=True):
     """A Python tuple of values."""
 
-    items: tuple[Bound, ...]
+    items: tuple[Expr, ...]
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.items
 
 
-class _Raw(Bound, frozen=True):
+class _Raw(Expr, frozen=True):
     """A local of the generated function."""
 
     name: str
@@ -619,14 +619,14 @@ def _subscript(base: Any, index: int | None, origin: int) -> Any:
 # --- ready-made kinds of functions
 
 
-def batch_filter(gen: Codegen, conditions: Sequence[Bound]) -> Batch:
+def batch_filter(gen: Codegen, conditions: Sequence[Expr]) -> Batch:
     """`(rows, p, ctx) -> rows that pass`."""
     body = f"[r for r in rows if {gen.condition(conditions)}]"
     made: Batch = gen.function("rows, p, ctx", body)
     return made
 
 
-def batch_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()) -> Batch:
+def batch_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr] = ()) -> Batch:
     """`(rows, p, ctx) -> tuples`, of the rows that pass if there are conditions."""
     items = gen.items(exprs)
     tail = f" if {gen.condition(conditions)}" if conditions else ""
@@ -634,14 +634,14 @@ def batch_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bou
     return made
 
 
-def may_widen(expr: Bound) -> bool:
+def may_widen(expr: Expr) -> bool:
     """Whether the expression makes a new value that may be of any size."""
     if isinstance(expr, Call) and expr.source == "{0}":
         return may_widen(expr.args[0])
     return not isinstance(expr, Col | Const | Param) and expr.type.length < 0 and expr.type.kind != "decimal"
 
 
-def bounded_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[Bound] = ()) -> BoundedBatch:
+def bounded_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr] = ()) -> BoundedBatch:
     """Like `batch_project`, but it stops at BATCH_BYTES of new values, and also returns how many rows it has read."""
     sizes = [
         f"len(row[{at}] or '')" if e.type.kind in ("str", "bytes") else f"{gen.bind(value_bytes)}(row[{at}])"
@@ -660,25 +660,25 @@ def bounded_project(gen: Codegen, exprs: Sequence[Bound], conditions: Sequence[B
     return made
 
 
-def batch_value(gen: Codegen, expr: Bound) -> Batch:
+def batch_value(gen: Codegen, expr: Expr) -> Batch:
     """`(rows, p, ctx) -> values`."""
     made: Batch = gen.function("rows, p, ctx", f"[{gen.value(expr)} for r in rows]")
     return made
 
 
-def row_tuple(gen: Codegen, exprs: Sequence[Bound]) -> Callable[[Row, Sequence[Any], Any], Row]:
+def row_tuple(gen: Codegen, exprs: Sequence[Expr]) -> Callable[[Row, Sequence[Any], Any], Row]:
     """`(r, p, ctx) -> tuple`."""
     made: Callable[[Row, Sequence[Any], Any], Row] = gen.function("r, p, ctx", f"({gen.items(exprs)})")
     return made
 
 
-def row_list(gen: Codegen, rows: Sequence[Sequence[Bound]]) -> Batch:
+def row_list(gen: Codegen, rows: Sequence[Sequence[Expr]]) -> Batch:
     """`(_, p, ctx) -> rows`, of expressions without columns."""
     made: Batch = gen.function("r, p, ctx", f"[{gen.items([_Tuple(RECORD, tuple(row)) for row in rows])}]")
     return made
 
 
-def row_condition(gen: Codegen, conditions: Sequence[Bound]) -> Callable[[Row, Sequence[Any], Any], bool]:
+def row_condition(gen: Codegen, conditions: Sequence[Expr]) -> Callable[[Row, Sequence[Any], Any], bool]:
     """`(r, p, ctx) -> truthy when all are TRUE`."""
     made: Callable[[Row, Sequence[Any], Any], bool] = gen.function("r, p, ctx", gen.condition(conditions))
     return made

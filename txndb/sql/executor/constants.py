@@ -9,7 +9,7 @@ from typing import Any
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.dml import no_rows
 from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.executor.codegen import Codegen, row_tuple
@@ -26,7 +26,7 @@ def constant_row(
     targets: Sequence[SqlType],
 ) -> Callable[[], Sequence[Any]]:
     """Computes the values of expressions without columns and parameters."""
-    st = Statement(catalog, info, virtual, [], env)
+    st = BindContext(catalog, info, virtual, [], env)
     binder = ExprBinder(st, Scope(), no_rows, clause="this expression")
     bound = [coerce(st, binder.bind(e), t, "a", position=e.pos) for e, t in zip(exprs, targets, strict=True)]
     return partial(row_tuple(Codegen({}, 0), bound), (), (), env)

@@ -18,7 +18,7 @@ from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import parents_of, reshaper
 from txndb.sql.executor.context import Changed, ExecContext
-from txndb.sql.executor.deferred import Waiting
+from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.foreign_keys import check_children, reference_of, references_to
 from txndb.sql.executor.operators.base import Rows
@@ -56,7 +56,7 @@ async def _follow(changed: Changed, x: ExecContext) -> None:
             await bridged(reference.parents_changed(old, new, x))  # SET DEFAULT may call nextval()
     if (
         old
-        and table.referenced_above
+        and table.ancestor_is_referenced
         and table.parent_ids != (below,)
         and (not new or _is_assigned(keyed_columns(table), old, new))
     ):
@@ -82,7 +82,7 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
         reference = reference_of(x.catalog, table, desc)
         if x.deferred.is_deferred(reference.desc.id, reference.desc.deferral):
             keys = tuple(codec.key_of(row) for row in new)
-            x.deferred.waiting.append(Waiting(reference.desc.id, codec.table.id, keys))
+            x.deferred.waiting.append(PendingCheck(reference.desc.id, codec.table.id, keys))
         else:
             at_once.append(reference)
     if not at_once:
@@ -120,7 +120,7 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
         ]
     if x.deferred.is_deferred(index.id, index.index.deferral):
         keys = tuple(codec.key_of(row) for row in new)
-        x.deferred.waiting.append(Waiting(index.id, codec.table.id, keys))
+        x.deferred.waiting.append(PendingCheck(index.id, codec.table.id, keys))
         return
     if index.index.operators:
         await Exclusion(codec, index).check(new, x)
@@ -144,7 +144,7 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
 async def settle_deferred(x: ExecContext, constraints: Sequence[int] | None = None) -> None:
     """Test what waits: all of it at the end of the transaction, or what these constraints have kept waiting."""
     deferred = x.deferred
-    due: list[Waiting] = []
+    due: list[PendingCheck] = []
     before, deferred.waiting = deferred.waiting, []
     for one in before:
         wanted = constraints is None or one.constraint_id in constraints
@@ -159,7 +159,7 @@ async def settle_deferred(x: ExecContext, constraints: Sequence[int] | None = No
             await _test_all(some, x)
 
 
-async def _test_all(due: Iterable[Waiting], x: ExecContext) -> None:
+async def _test_all(due: Iterable[PendingCheck], x: ExecContext) -> None:
     deferred = x.deferred
     modes = deferred.of_all, deferred.said
     deferred.of_all, deferred.said = False, {}
@@ -170,7 +170,7 @@ async def _test_all(due: Iterable[Waiting], x: ExecContext) -> None:
         deferred.of_all, deferred.said = modes
 
 
-async def _test(one: Waiting, x: ExecContext) -> None:
+async def _test(one: PendingCheck, x: ExecContext) -> None:
     table = x.catalog.by_id(one.table_id)
     if not isinstance(table, TableDesc):
         return

@@ -10,7 +10,7 @@ from txndb.errors import LimitError
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
-from txndb.sql.executor.memory import Budget, Hold, StatementRowStore, Usage
+from txndb.sql.executor.memory import Budget, MemoryAccount, StatementRowStore, Usage
 from txndb.sql.types import EvalContext
 from txndb.txn.api import ReadView, Txn
 
@@ -49,7 +49,7 @@ class Work:
         self.triggers: Any = None
         """Those that it has still to fire (`triggers.AfterTriggers`)."""
         self.watchers: Sequence[Any] = ()
-        """The statements under way that must not see what it writes (`frozen.Frozen`)."""
+        """The statements under way that must not see what it writes (`frozen.StatementSnapshot`)."""
         self.rows = 0
         """Worked on since others had a turn."""
         self.usage: Usage | None = None
@@ -96,7 +96,7 @@ class ExecContext:
         self.working: dict[int, list[Any]] = {}
         """The last round's rows of recursive ones."""
         self.unlocked: ReadView | None = None
-        """The view from which the nearest `Claims` operator reads its targets."""
+        """The view from which the nearest `LockRows` operator reads its targets."""
         self.held = 0
         self.work = Work()
         self.changed: list[Changed] | None = None
@@ -104,12 +104,12 @@ class ExecContext:
         self.deferred = deferred
         """What the transaction has still to check."""
 
-    def holding(self) -> Hold:
+    def holding(self) -> MemoryAccount:
         """What an operator keeps of rows, counted against the budget: to be used as a context."""
         work = self.work
         if work.usage is None:
             work.usage = Usage(self.budget if self.budget is not None else Budget())
-        return Hold(work.usage)
+        return MemoryAccount(work.usage)
 
     async def give_way(self, rows: int) -> None:
         """Count rows that were made without waiting for anything, and let others run every PAUSE_ROWS of them: a join

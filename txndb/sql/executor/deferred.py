@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 
-class Waiting(NamedTuple):
+class PendingCheck(NamedTuple):
     """Rows that a deferred constraint has not been tested for."""
 
     constraint_id: int
@@ -21,7 +21,7 @@ class Waiting(NamedTuple):
     """Of a constraint trigger: its call (`triggers.Firing`)."""
 
 
-Mark = tuple[list[Waiting], int, bool | None, dict[int, bool]]
+Mark = tuple[list[PendingCheck], int, bool | None, dict[int, bool]]
 
 
 class Deferred:
@@ -30,7 +30,7 @@ class Deferred:
     __slots__ = ("of_all", "said", "waiting")
 
     def __init__(self) -> None:
-        self.waiting: list[Waiting] = []
+        self.waiting: list[PendingCheck] = []
         self.of_all: bool | None = None
         """SET CONSTRAINTS ALL: whether they are deferred; None: each as it was made."""
         self.said: dict[int, bool] = {}

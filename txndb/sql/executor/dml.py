@@ -26,7 +26,7 @@ from txndb.sql.executor.writer import (
     unique_violation,
     write_row,
 )
-from txndb.sql.plan.expr import Bound
+from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import ConflictClause, DeletePlan, InsertPlan, UpdatePlan
 from txndb.txn.api import Lock, Txn
 
@@ -41,7 +41,7 @@ class DmlResult(msgspec.Struct):
 class Returning:
     """RETURNING over stored rows."""
 
-    def __init__(self, exprs: tuple[Bound, ...] | None, layout: dict[int, int], params: int) -> None:
+    def __init__(self, exprs: tuple[Expr, ...] | None, layout: dict[int, int], params: int) -> None:
         self.make = None if exprs is None else batch_project(Codegen(layout, params), exprs)
 
     async def result(self, count: int, rows: Rows, x: ExecContext) -> DmlResult:

@@ -18,7 +18,7 @@ from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import ResidentRows
 from txndb.sql.executor.operators.base import Operator, Rows, Singly
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
-from txndb.sql.plan.expr import Bound
+from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, Physical, Plan
 
 
@@ -40,13 +40,13 @@ class Effects:
         self._on_demand = before
         return built
 
-    def note(self, exprs: Iterable[Bound]) -> bool:
+    def note(self, exprs: Iterable[Expr]) -> bool:
         """Count an operator if its expressions have side effects. Returns whether it must go row by row for them."""
         found = self.possible and has_side_effects(exprs)
         self.count += found
         return found and self._on_demand
 
-    def input_of(self, exprs: Iterable[Bound], build: Callable[[], Operator]) -> Operator:
+    def input_of(self, exprs: Iterable[Expr], build: Callable[[], Operator]) -> Operator:
         """Build the input of an operator that evaluates `exprs` for each row."""
         outside = self.count
         singly = self.note(exprs)

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar, cast
 
 from txndb.errors import InternalError
 from txndb.sql.bridge import bridged, is_bridged, steps_taken
-from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
@@ -75,7 +75,7 @@ class Executable:
         "uses_more",
     )
 
-    def __init__(self, catalog: Catalog, plan: Plan, uses: frozenset[Use] = frozenset()) -> None:
+    def __init__(self, catalog: Catalog, plan: Plan, uses: frozenset[LookupKey] = frozenset()) -> None:
         self.plan = plan
         self.uses = uses
         """What was looked up in the catalogue for it."""

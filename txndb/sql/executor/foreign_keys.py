@@ -22,7 +22,7 @@ from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ForeignKeyDesc, SchemaDesc, TableDesc
 from txndb.sql.catalog.inheritance import children_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
@@ -30,7 +30,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.deferred import Waiting
+from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.dml import Update
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.partitioning.referenced import stored_key
@@ -216,7 +216,9 @@ class Reference:
         action = self.desc.on_update if new else self.desc.on_delete
         if action == "a" and x.deferred.is_deferred(self.desc.id, self.desc.deferral):
             x.deferred.waiting.append(
-                Waiting(self.desc.id, self.child.table.id, (), tuple(gone.values()), self.parent.table.id)
+                PendingCheck(
+                    self.desc.id, self.child.table.id, (), tuple(gone.values()), self.parent.table.id
+                )
             )
         elif action in "ar":
             await self.check_gone(gone, x, restrict=action == "r")
@@ -415,7 +417,7 @@ class Reference:
             given = [t for t in map(self.parent.types.__getitem__, self.key.columns) if t is not None]
             # No right and no policy stands in a key's way.
             owner = msgspec.structs.replace(session.info, role_id=table.owner_id)
-            statement = Statement(x.catalog, owner, session.virtual, list(given), x.env)
+            statement = BindContext(x.catalog, owner, session.virtual, list(given), x.env)
             statement.demands.authority, statement.demands.kept_uses = (
                 statement.demands.user.of(ROOT_ROLE_ID),
                 (),

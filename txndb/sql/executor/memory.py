@@ -1,7 +1,7 @@
 """The budget of memory for rows that statements hold, and the temporary files that take what is beyond it.
 
-Sorts, joins, aggregates and DISTINCT count the rows they keep, roughly, in a `Hold`. Where a statement or the whole
-node holds more than its budget they go on in a scratch file, which ends with them.
+Sorts, joins, aggregates and DISTINCT count the rows they keep, roughly, in a `MemoryAccount`. Where a statement or the
+whole node holds more than its budget they go on in a scratch file, which ends with them.
 
 Values are pickled: nobody but this process ever reads the file.
 """
@@ -87,7 +87,7 @@ class Usage:
         self.bytes = 0
 
 
-class Hold:
+class MemoryAccount:
     """What one operator holds, from its first row to its end."""
 
     __slots__ = ("_scratch", "_usage", "bytes")
@@ -131,7 +131,7 @@ class Hold:
         assert self._scratch is not None
         return pickle.loads(await self._scratch.read(*ref))
 
-    def __enter__(self) -> Hold:
+    def __enter__(self) -> MemoryAccount:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -147,7 +147,7 @@ class RowStore:
 
     __slots__ = ("_hold", "refs", "rows")
 
-    def __init__(self, hold: Hold) -> None:
+    def __init__(self, hold: MemoryAccount) -> None:
         self._hold = hold
         self.rows: list[Any] = []
         """The first rows, which stay in memory."""
@@ -237,7 +237,7 @@ class ResidentRows:
 class Partitions:
     """Rows divided by the hashes of their keys into parts that are small enough to be worked on one by one."""
 
-    def __init__(self, hold: Hold, level: int = 0) -> None:
+    def __init__(self, hold: MemoryAccount, level: int = 0) -> None:
         self._hold = hold
         self._level = level
         self._open: list[list[Any]] = [[] for _ in range(PARTITIONS)]

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from txndb.sql.executor.context import ExecContext
 
 
-class Waiting:
+class CteWriteBuffer:
     """What data changes need of a transaction; their writes are kept here until `write`."""
 
     def __init__(self, txn: Txn) -> None:
@@ -59,7 +59,7 @@ async def run_together(x: ExecContext, changes: Sequence[tuple[int, Any]], run: 
     """Run the changes in order, their RETURNING rows kept by number; then `run`, the statement itself."""
     txn = x.txn
     assert txn is not None  # a statement that changes data is not run without
-    waiting = Waiting(txn)
+    waiting = CteWriteBuffer(txn)
     x.txn = waiting  # type: ignore[assignment]
     for number, change in changes:
         result = await change.run(x)

@@ -22,14 +22,14 @@ from txndb.encoding.rows import count_rows, join_pages, join_rows, part_decoder,
 from txndb.sql import types
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.functions.aggregates import resolve_aggregate
-from txndb.sql.plan.expr import Aggregate, Bound, Call, columns_of, walk
+from txndb.sql.plan.expr import Aggregate, Call, Expr, columns_of, walk
 from txndb.sql.types import group_key
 from txndb.sql.types.core import SqlType
-from txndb.storage.mvcc import PAGE_ROWS_MAX, Digester
+from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer
 
 _encode = msgspec.msgpack.Encoder(decimal_format="string").encode
 _decode = msgspec.msgpack.Decoder().decode
-Write = Callable[[Bound], Any]
+Write = Callable[[Expr], Any]
 """An expression as a program has it; raises `NotExpressible`."""
 SLOW_ROWS_MAX: Final = 16
 _SLOW: Final = ("~", "~*", "!~", "!~*")
@@ -50,7 +50,7 @@ class Rows(msgspec.Struct, frozen=True):
 class Groups(msgspec.Struct, frozen=True):
     """Groups by keys, with the aggregates' states."""
 
-    keys: tuple[Bound, ...]
+    keys: tuple[Expr, ...]
     aggregates: tuple[Aggregate, ...]
 
     def write(self, write: Write) -> list[Any]:
@@ -59,7 +59,7 @@ class Groups(msgspec.Struct, frozen=True):
         return ["groups", [write(key) for key in self.keys], aggregates]
 
 
-def can_digest(keys: Sequence[Bound], aggregates: Sequence[Aggregate]) -> bool:
+def can_digest(keys: Sequence[Expr], aggregates: Sequence[Aggregate]) -> bool:
     """Whether these groups can be made in parts."""
     return all(_is_key(key.type) for key in keys) and all(
         a.spec.combine is not None
@@ -109,14 +109,14 @@ def state_reader(aggregate: Aggregate) -> Callable[[Any], Any] | None:
 def compile_digest(
     kinds: Sequence[str],
     missing: Sequence[Any],
-    conditions: list[Bound],
+    conditions: list[Expr],
     answer: list[Any],
-    read: Callable[[Any], Bound],
-) -> Callable[[Sequence[Any]], Digester]:
+    read: Callable[[Any], Expr],
+) -> Callable[[Sequence[Any]], ScanReducer]:
     """`(parameters) -> Digester` of a program's shape."""
     form, *rest = answer
     if form == "rows" and not conditions:
-        return lambda p: Digester(_all_rows)
+        return lambda p: ScanReducer(_all_rows)
     keys = [read(key) for key in rest[0]] if form == "groups" else []
     calls = [(name, [read(arg) for arg in args]) for name, *args in rest[1]] if form == "groups" else []
     exprs = [*conditions, *keys, *(arg for _, args in calls for arg in args)]
@@ -145,7 +145,7 @@ def compile_digest(
     made = define(text, gen.namespace, "make")
     slow = any(isinstance(part, Call) and part.name in _SLOW for e in exprs for part in walk(e))
     rows_max = SLOW_ROWS_MAX if slow else PAGE_ROWS_MAX
-    return lambda p: Digester(made(p), rows_max)
+    return lambda p: ScanReducer(made(p), rows_max)
 
 
 def _all_rows() -> tuple[Callable[[bytes], int], Callable[[], bytes]]:
@@ -161,7 +161,7 @@ def _all_rows() -> tuple[Callable[[bytes], int], Callable[[], bytes]]:
     return take, lambda: join_pages(pages)
 
 
-def _rows_lines(gen: Codegen, conditions: list[Bound]) -> list[str]:
+def _rows_lines(gen: Codegen, conditions: list[Expr]) -> list[str]:
     return [
         "pages = []",
         "size = 0",
@@ -175,7 +175,7 @@ def _rows_lines(gen: Codegen, conditions: list[Bound]) -> list[str]:
     ]
 
 
-Calls = list[tuple[str, list[Bound]]]
+Calls = list[tuple[str, list[Expr]]]
 
 
 def _initial(gen: Codegen, calls: Calls) -> str:
@@ -191,7 +191,7 @@ def _copied(state: Any) -> Callable[[], Any]:
     return lambda: list(state)
 
 
-def _total_lines(gen: Codegen, conditions: list[Bound], calls: Calls, reads: bool) -> list[str]:
+def _total_lines(gen: Codegen, conditions: list[Expr], calls: Calls, reads: bool) -> list[str]:
     """Without keys: an aggregate at a time, of all rows at once."""
     condition = f" if {gen.condition(conditions)}" if conditions else ""
     lines = [f"s = {_initial(gen, calls)}", "def take(page):"]
@@ -218,7 +218,7 @@ def _total_lines(gen: Codegen, conditions: list[Bound], calls: Calls, reads: boo
     return lines
 
 
-def _groups_lines(gen: Codegen, conditions: list[Bound], keys: list[Bound], calls: Calls) -> list[str]:
+def _groups_lines(gen: Codegen, conditions: list[Expr], keys: list[Expr], calls: Calls) -> list[str]:
     names = [gen.value(key) for key in keys]
     key = names[0] if len(names) == 1 else f"({', '.join(names)})"
     lines = ["groups = {}", "find = groups.get", "size = 0", "def take(page):", "    nonlocal size"]

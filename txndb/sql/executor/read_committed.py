@@ -14,7 +14,7 @@ from txndb.errors import InternalError
 from txndb.ranges.lockitems import tie_of
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.statement_snapshot import Frozen
+from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.txn.api import KeyValue, Lock, Txn
 
 KeysOf = Callable[[Rows], list[bytes]]
@@ -55,9 +55,9 @@ class StatementView:
                 self._want(pairs, lock)
             yield pairs
 
-    def may_digest(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Where the transaction has not written."""
-        return self._glance.may_digest(start, end)
+        return self._glance.can_push_down(start, end)
 
     def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
         if self._wanted is None:
@@ -100,7 +100,7 @@ def _pages(items: list[Any], keys_of: Callable[[list[Any]], list[bytes]]) -> Ite
     return (keys_of(items[first : first + PAUSE_ROWS]) for first in range(0, len(items), PAUSE_ROWS))
 
 
-class Chosen(Operator):
+class LockAndRecheck(Operator):
     """Rows that are read with locks. At the other levels reading takes them, and this adds nothing."""
 
     __slots__ = ("input", "keys_of")
@@ -110,7 +110,7 @@ class Chosen(Operator):
         self.keys_of = keys_of
 
     async def collect(self, x: ExecContext) -> Rows:
-        view = x.view.below if type(x.view) is Frozen else x.view
+        view = x.view.below if type(x.view) is StatementSnapshot else x.view
         if type(view) is not StatementView:
             return await self.input.collect(x)
         before = dict(x.shared)
@@ -128,5 +128,5 @@ class Chosen(Operator):
             return await view.choose(lambda: undo() or read(), self.keys_of)
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        view = x.view.below if type(x.view) is Frozen else x.view
+        view = x.view.below if type(x.view) is StatementSnapshot else x.view
         return super().batches(x) if type(view) is StatementView else self.input.batches(x)

@@ -22,10 +22,10 @@ from txndb.sql.executor.codegen import Codegen, Row, row_condition, row_tuple
 from txndb.sql.executor.context import Changed, ExecContext
 from txndb.sql.executor.dml import DmlResult, Insert, affected_twice
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.statement_snapshot import Frozen, watching
+from txndb.sql.executor.statement_snapshot import StatementSnapshot, watching
 from txndb.sql.executor.table import table_codec
 from txndb.sql.executor.triggers import Triggers
-from txndb.sql.executor.writer import Constraints, RowWriter, has_aftermath, in_turns, txn_of
+from txndb.sql.executor.writer import Constraints, RowWriter, has_after_checks, in_turns, txn_of
 from txndb.sql.plan.physical import DeletePlan, InsertPlan, MergeAction, Physical, UpdatePlan
 from txndb.txn.api import Lock
 
@@ -57,7 +57,7 @@ class Changing:
         self,
         target: ChangedTable,
         x: ExecContext,
-        since: Frozen,
+        since: StatementSnapshot,
         events: Sequence[str],
         assigned: Collection[int],
         *,
@@ -145,7 +145,7 @@ class Changing:
         """All rows have had their turn. `below`: see `Changed`."""
         for triggers in reversed(self.triggers.values()):
             triggers.end()
-        if has_aftermath(self.target.codec.table):
+        if has_after_checks(self.target.codec.table):
             assert self.x.changed is not None  # see `Triggers`
             self.x.changed += [
                 changed._replace(below=below)
@@ -168,7 +168,7 @@ class InsertRowByRow(Insert):
         self._assigned = [p for p, _ in plan.conflict.assignments] if plan.conflict is not None else []
 
     def _begin(self, x: ExecContext) -> Changing:
-        assert isinstance(x.view, Frozen)  # see `Executable.enter`
+        assert isinstance(x.view, StatementSnapshot)  # see `Executable.enter`
         return Changing(
             self.target, x, x.view, ("INSERT", "UPDATE") if self._assigned else ("INSERT",), self._assigned
         )
@@ -271,7 +271,7 @@ class ChangeRowByRow:
 
     async def run(self, x: ExecContext) -> DmlResult:
         """All rows of the input."""
-        assert isinstance(x.view, Frozen)  # see `Executable.enter`
+        assert isinstance(x.view, StatementSnapshot)  # see `Executable.enter`
         run = Changing(self.target, x, x.view, self._events, self._assigned)
         return await self._take(run, await self.input.collect(x))
 
@@ -300,7 +300,9 @@ class ChangeRowByRow:
         return run.end()
 
 
-async def as_action(x: ExecContext, table_id: int, change: Callable[[Frozen], Awaitable[object]]) -> None:
+async def as_action(
+    x: ExecContext, table_id: int, change: Callable[[StatementSnapshot], Awaitable[object]]
+) -> None:
     """Run a change that a foreign key makes, as the owner of its table."""
 
     async def work() -> None:

@@ -36,9 +36,9 @@ from txndb.sql.bridge import uninterruptible
 from txndb.sql.executor.codegen import Codegen, cannot_fail, row_tuple
 from txndb.sql.executor.pushdown import Groups, Rows, compile_digest
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.plan.expr import And, Bound, Call, Col, Const, InList, IsTest, Not, Or, Param, walk
+from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, IsTest, Not, Or, Param, walk
 from txndb.sql.types.core import BOOL, TEXT, type_by_oid
-from txndb.storage.mvcc import Digester
+from txndb.storage.mvcc import ScanReducer
 from txndb.txn.api import Predicate
 
 A = TypeVar("A")
@@ -64,7 +64,7 @@ def make_program(
     table: TableCodec,
     index: IndexCodec,
     layout: dict[int, int],
-    filters: Sequence[Bound],
+    filters: Sequence[Expr],
     gen: Codegen,
     answer: Rows | Groups | None = None,
 ) -> Callable[[Sequence[Any], Any], bytes] | None:
@@ -72,7 +72,7 @@ def make_program(
     grouped = (*answer.keys, *answer.aggregates) if isinstance(answer, Groups) else ()
     if not _is_small([*filters, *grouped]):
         return None
-    values: list[Bound] = []
+    values: list[Expr] = []
     answered = []
     try:
         conditions = [_write(f, layout, values) for f in filters]
@@ -104,11 +104,11 @@ def make_program(
     return program
 
 
-def _is_small(exprs: list[Bound]) -> bool:
+def _is_small(exprs: list[Expr]) -> bool:
     nodes = 0
     for _ in range(PROGRAM_DEPTH_MAX):
         nodes += len(exprs)
-        below: list[Bound] = []
+        below: list[Expr] = []
         for expr in exprs:
             if isinstance(expr, InList) and all(isinstance(item, Const | Param) for item in expr.items):
                 nodes += len(expr.items) // IN_ITEMS_PER_NODE
@@ -130,7 +130,7 @@ def _unplain(value: Any, kind: str) -> Any:
     return value if value is None or read is None else read(value)
 
 
-def _is_free(expr: Bound) -> bool:
+def _is_free(expr: Expr) -> bool:
     """No column in it: its value is computed once, at the gateway."""
     if isinstance(expr, Col):
         return False
@@ -139,7 +139,7 @@ def _is_free(expr: Bound) -> bool:
     return all([_is_free(c) for c in expr.children()])
 
 
-def _write(expr: Bound, layout: dict[int, int], values: list[Bound]) -> Any:
+def _write(expr: Expr, layout: dict[int, int], values: list[Expr]) -> Any:
     if isinstance(expr, Const | Param) or (isinstance(expr, Call) and expr.cast and _is_free(expr)):
         if expr.type.kind not in _PLAIN_KINDS:
             raise NotExpressible
@@ -169,7 +169,7 @@ def _write(expr: Bound, layout: dict[int, int], values: list[Bound]) -> Any:
     raise NotExpressible
 
 
-def _write_call(expr: Call, layout: dict[int, int], values: list[Bound]) -> Any:
+def _write_call(expr: Call, layout: dict[int, int], values: list[Expr]) -> Any:
     args = [_write(a, layout, values) for a in expr.args]
     if expr.cast:
         if expr.type.typmod >= 0 and expr.type.oid == expr.args[0].type.oid:
@@ -184,7 +184,7 @@ def _write_call(expr: Call, layout: dict[int, int], values: list[Bound]) -> Any:
     raise NotExpressible
 
 
-def _read(node: list[Any]) -> Bound:
+def _read(node: list[Any]) -> Expr:
     match node:
         case ["p", int(index), int(oid), int(typmod)]:
             return Param(type_by_oid(oid).with_typmod(typmod), index)
@@ -207,7 +207,7 @@ def _read(node: list[Any]) -> Bound:
     raise InternalError(f"unknown filter node {node!r}")
 
 
-def _read_operator(name: str, args: list[Bound]) -> Bound:
+def _read_operator(name: str, args: list[Expr]) -> Expr:
     left, right = (None, args[0].type) if len(args) == 1 else (args[0].type, args[1].type)
     found = builtin.resolve_operator(name, left, right)
     return Call(
@@ -215,7 +215,7 @@ def _read_operator(name: str, args: list[Bound]) -> Bound:
     )
 
 
-def _read_cast(arg: Bound, oid: int, typmod: int) -> Bound:
+def _read_cast(arg: Expr, oid: int, typmod: int) -> Expr:
     target = type_by_oid(oid).with_typmod(typmod)
     found = types.find_cast(arg.type, target, "explicit")
     if found is None:
@@ -229,10 +229,10 @@ class ProgramCompiler:
     """Compiles programs; keeps generated code by shape and bound predicates by program."""
 
     def __init__(self) -> None:
-        self._shapes: dict[bytes, Callable[[Sequence[Any]], Predicate | Digester]] = {}
-        self._programs: dict[bytes, Predicate | Digester] = {}
+        self._shapes: dict[bytes, Callable[[Sequence[Any]], Predicate | ScanReducer]] = {}
+        self._programs: dict[bytes, Predicate | ScanReducer] = {}
 
-    def __call__(self, program: bytes) -> Predicate | Digester:
+    def __call__(self, program: bytes) -> Predicate | ScanReducer:
         found = self._programs.get(program)
         if found is None:
             shape, kinds, values = _decode(program)
@@ -243,7 +243,7 @@ class ProgramCompiler:
                     self._shapes.clear()
                 self._shapes[shape] = make
             found = _contained(make)([_unplain(v, k) for v, k in zip(values, kinds, strict=True)])
-            found = _contained_digester(found) if isinstance(found, Digester) else _contained(found)
+            found = _contained_digester(found) if isinstance(found, ScanReducer) else _contained(found)
             if len(self._programs) >= PROGRAMS_KEPT:
                 self._programs.clear()
             self._programs[program] = found
@@ -264,15 +264,15 @@ def _contained(function: Callable[[A], T]) -> Callable[[A], T]:
     return call
 
 
-def _contained_digester(digester: Digester) -> Digester:
+def _contained_digester(digester: ScanReducer) -> ScanReducer:
     def start() -> tuple[Callable[[bytes], int], Callable[[], bytes]]:
         take, answer = digester.start()
         return _contained(take), answer
 
-    return Digester(start, digester.rows_max)
+    return ScanReducer(start, digester.rows_max)
 
 
-def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | Digester]:
+def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | ScanReducer]:
     kinds, missing, nodes, *answer = _decode(shape)
     missing = [_unplain(v, k) for v, k in zip(missing, kinds, strict=False)]
     conditions = [_read(n) for n in nodes]

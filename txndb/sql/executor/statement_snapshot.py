@@ -1,8 +1,8 @@
 """The tables as they were when a statement began, while it, its functions and its triggers write to them.
 
 A transaction reads its own writes. A statement must not: it would find again the rows that it has made. Most read all
-before they write. For the others every writer of rows tells the statements that are running (`Frozen.note`), and those
-read through what the rows were before.
+before they write. For the others every writer of rows tells the statements that are running (`StatementSnapshot.note`),
+and those read through what the rows were before.
 
 Invariants:
 1. `_before` has, for each key that was written since the beginning, what was there first; so it stays right when a
@@ -26,7 +26,7 @@ from txndb.txn.api import KeyValue, Lock, ReadView
 from txndb.txn.keyorder import KeyOrder
 
 
-class Frozen:
+class StatementSnapshot:
     """A `ReadView` over another one."""
 
     def __init__(self, view: ReadView, owner: object) -> None:
@@ -118,15 +118,15 @@ class Frozen:
             if value is not None and (not program or passes(value)):
                 yield key, value
 
-    def may_digest(self, start: bytes, end: bytes) -> bool:
+    def can_push_down(self, start: bytes, end: bytes) -> bool:
         """No: a write may come between two pages."""
         return False
 
 
 @contextmanager
-def watching(x: ExecContext) -> Iterator[Frozen]:
+def watching(x: ExecContext) -> Iterator[StatementSnapshot]:
     """What the statement's view shows now, for as long as this lasts."""
-    frozen, watchers = Frozen(x.view, x.work), x.env.routines.watchers
+    frozen, watchers = StatementSnapshot(x.view, x.work), x.env.routines.watchers
     watchers.append(frozen)
     try:
         yield frozen

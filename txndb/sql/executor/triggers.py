@@ -20,7 +20,7 @@ from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
 from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.deferred import Waiting
+from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.table import column_type
 from txndb.sql.optimizer.routine_bodies import Declared
 from txndb.sql.types.nested.records import Record, class_of
@@ -52,7 +52,7 @@ class AfterTriggers:
         for firing in self.rows:
             trigger = firing.trigger
             if x.deferred.is_deferred(trigger.id, trigger.deferral):
-                x.deferred.waiting.append(Waiting(trigger.id, firing.table.id, (), firing=firing))
+                x.deferred.waiting.append(PendingCheck(trigger.id, firing.table.id, (), firing=firing))
             else:
                 x.env.routines.fire(firing)
         for firing in self.statements.values():

@@ -27,7 +27,7 @@ from txndb.sql.executor.codegen import Batch, Codegen, Row
 from txndb.sql.executor.context import Changed, ExecContext
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.plan.expr import Bound
+from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
 from txndb.txn.api import Lock, Txn
 
@@ -53,9 +53,9 @@ class Constraints:
         self,
         codec: TableCodec,
         layout: dict[int, int],
-        checks: Sequence[tuple[str, Bound]],
+        checks: Sequence[tuple[str, Expr]],
         params: int,
-        generated: Sequence[tuple[int, Bound]] = (),
+        generated: Sequence[tuple[int, Expr]] = (),
     ):
         self.codec = codec
         table = codec.table
@@ -166,12 +166,12 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
     ).showing(table, index.columns)
 
 
-def has_aftermath(table: TableDesc) -> bool:
+def has_after_checks(table: TableDesc) -> bool:
     """Whether anything follows from a change of its rows."""
     return bool(
         table.foreign_keys
         or table.referenced_by
-        or table.referenced_above
+        or table.ancestor_is_referenced
         or any(index.deferral or index.operators for index in table.indexes)
     )
 
@@ -183,7 +183,7 @@ class RowWriter:
         self.codec = codec
         self.unique = tuple(c for c in codec.secondary if c.unique)
         self.partial = any(c.where >= 0 for c in codec.secondary)
-        self.tells = has_aftermath(codec.table)
+        self.tells = has_after_checks(codec.table)
 
     def tell(self, x: ExecContext, old: Rows, new: Rows) -> None:
         """Rows were deleted (`new` is empty), inserted (`old` is), or changed one by one."""

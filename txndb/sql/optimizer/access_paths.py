@@ -15,10 +15,10 @@ from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     And,
-    Bound,
     Call,
     Col,
     Const,
+    Expr,
     InList,
     IsTest,
     Param,
@@ -49,12 +49,12 @@ class _Constraint(msgspec.Struct, frozen=True):
     """`column op value`, where the value refers to no column of the table."""
 
     op: str
-    value: Bound
-    source: Bound
-    items: tuple[Bound, ...] = ()
+    value: Expr
+    source: Expr
+    items: tuple[Expr, ...] = ()
 
 
-def comparable_as_stored(column: Col, other: Bound) -> bool:
+def comparable_as_stored(column: Col, other: Expr) -> bool:
     """Whether comparing equals comparing keys: same representation and same order."""
     a, b = column.type, other.type
     if a.oid == b.oid:
@@ -63,7 +63,7 @@ def comparable_as_stored(column: Col, other: Bound) -> bool:
     return any(a.oid in group and b.oid in group for group in (integers, texts))
 
 
-def strip_widening(expr: Bound) -> Bound:
+def strip_widening(expr: Expr) -> Expr:
     """Without a cast that changes the type but no value's key (int4 to int8, varchar to text)."""
     while isinstance(expr, Call) and expr.cast and len(expr.args) == 1:
         inner = expr.args[0]
@@ -105,7 +105,7 @@ def _constraints(scan: Scan) -> dict[int, list[_Constraint]]:
     return found
 
 
-def _flatten(filters: tuple[Bound, ...]) -> Iterator[Bound]:
+def _flatten(filters: tuple[Expr, ...]) -> Iterator[Expr]:
     for condition in filters:
         if isinstance(condition, And):
             yield from _flatten(condition.args)
@@ -113,7 +113,7 @@ def _flatten(filters: tuple[Bound, ...]) -> Iterator[Bound]:
             yield condition
 
 
-def _as_column(expr: Bound, held: tuple[tuple[Col, Bound], ...]) -> Bound:
+def _as_column(expr: Expr, held: tuple[tuple[Col, Expr], ...]) -> Expr:
     """An expression that a hidden column of an index holds, as that column."""
     stripped = strip_widening(expr)
     if held and not isinstance(stripped, Col):
@@ -141,7 +141,7 @@ def _is_implied(scan: Scan, index: IndexDesc, constraints: dict[int, list[_Const
     return True
 
 
-def _sides(condition: Bound, held: tuple[tuple[Col, Bound], ...] = ()) -> Iterator[tuple[Col, str, Bound]]:
+def _sides(condition: Expr, held: tuple[tuple[Col, Expr], ...] = ()) -> Iterator[tuple[Col, str, Expr]]:
     if not (isinstance(condition, Call) and condition.operator and condition.name in _FLIPPED):
         return
     left, right = (_as_column(a, held) for a in condition.args)
@@ -160,7 +160,7 @@ class _Path(msgspec.Struct):
     covering: bool
     reverse: bool
     ordered: bool
-    used: list[Bound]
+    used: list[Expr]
 
 
 def stored_positions(table: TableDesc, index: IndexDesc) -> tuple[int, ...]:
@@ -204,7 +204,7 @@ def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator
                     yield Search(index, place, operator, value)
 
 
-def _readings(filters: tuple[Bound, ...]) -> Iterator[tuple[Bound, str, Bound]]:
+def _readings(filters: tuple[Expr, ...]) -> Iterator[tuple[Expr, str, Expr]]:
     """Binary operators, from the left and, where there is one for that, from the right."""
     for one in _flatten(filters):
         if isinstance(one, Call) and one.operator and len(one.args) == 2:
@@ -221,7 +221,7 @@ def _wants_constants(scan: Scan) -> bool:
     return any(part != expr and _could_be(part, expr) for part in known for expr in (*filters, *sides))
 
 
-def _could_be(known: Bound, expr: Bound) -> bool:
+def _could_be(known: Expr, expr: Expr) -> bool:
     """Whether they are the same, but for parameters in the place of constants."""
     if isinstance(known, Const):
         return known == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
@@ -245,9 +245,9 @@ def _path(
 ) -> _Path:
     ids = {c.position: col for c, col in zip(scan.table.columns, scan.columns, strict=True)}
     primary = index.id == scan.table.primary.id
-    equal: list[Bound] = []
-    used: list[Bound] = []
-    in_list: tuple[Bound, ...] | None = None
+    equal: list[Expr] = []
+    used: list[Expr] = []
+    in_list: tuple[Expr, ...] | None = None
     depth, spread, count = 0, False, 1
     for position in index.columns:
         column = ids[position]
@@ -295,7 +295,7 @@ def _range(
     ids: dict[int, Col],
     constraints: dict[int, list[_Constraint]],
     depth: int,
-) -> tuple[Bounds, float, list[Bound]]:
+) -> tuple[Bounds, float, list[Expr]]:
     if depth >= len(index.columns):
         return bounds, 1.0, []
     options = constraints.get(ids[index.columns[depth]].id, [])

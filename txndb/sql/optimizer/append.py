@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from txndb.sql.optimizer.access_paths import Wanted, choose_path
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.optimizer.rules.fold_constants import fold
-from txndb.sql.plan.expr import Bound, Call, Const, columns_of
+from txndb.sql.plan.expr import Call, Const, Expr, columns_of
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import AppendRows, FilterRows, Physical, ProjectRows
 from txndb.sql.types.core import TEXT
@@ -62,7 +62,7 @@ def _member(scan: Scan, member: Scan, wanted: Wanted, limited: bool) -> Physical
     return FilterRows(input=made, conditions=later, **shape) if later else made
 
 
-def _cells(scan: Scan, needed: Collection[int]) -> list[Bound]:
+def _cells(scan: Scan, needed: Collection[int]) -> list[Expr]:
     known = {
         c.position: col for c, col in zip(scan.table.columns, scan.columns, strict=True) if col.id in needed
     }

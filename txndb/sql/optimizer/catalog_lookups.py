@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from txndb.sql.plan.expr import OUTER_PARAM, Bound, Call, Col, Const, Param
+from txndb.sql.plan.expr import OUTER_PARAM, Call, Col, Const, Expr, Param
 from txndb.sql.plan.physical import Physical, Root, VirtualRows
 
 BY_NAME: Final = frozenset(
@@ -21,7 +21,7 @@ BY_OID: Final = frozenset(("attrelid", "indrelid", "indexrelid", "conrelid", "ad
 """Columns of relations of the system that say which relation or index a row is about."""
 
 
-def rows_asked_for(below: VirtualRows, conditions: tuple[Bound, ...]) -> VirtualRows:
+def rows_asked_for(below: VirtualRows, conditions: tuple[Expr, ...]) -> VirtualRows:
     """The scan below a filter, told which object the filter names."""
     for condition in conditions:
         if isinstance(condition, Call) and condition.name == "=" and len(condition.args) == 2:
@@ -38,7 +38,7 @@ def _is_oid(name: str, below: VirtualRows) -> bool:
     return name in BY_OID or (name == "oid" and below.table.name == "pg_class")
 
 
-def _as_written(value: Bound) -> Bound:
+def _as_written(value: Expr) -> Expr:
     """Without a cast that changes only the type."""
     while isinstance(value, Call) and value.name.startswith("relabel "):
         value = value.args[0]

@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import Bound, Call, Col, Param, columns_of, conjuncts, transform, walk
+from txndb.sql.plan.expr import Call, Col, Expr, Param, columns_of, conjuncts, transform, walk
 
-Pair = tuple[Bound, Bound]
+Pair = tuple[Expr, Expr]
 """An expression of the subquery's rows, and the one of the outer row that it equals."""
 
 
@@ -64,9 +64,9 @@ def _free(node: lo.Logical, outer: dict[int, Col], pairs: list[Pair]) -> lo.Logi
     return None if _is_tied(node, outer) else node
 
 
-def _split(conditions: Sequence[Bound], outer: dict[int, Col], pairs: list[Pair]) -> tuple[Bound, ...] | None:
+def _split(conditions: Sequence[Expr], outer: dict[int, Col], pairs: list[Pair]) -> tuple[Expr, ...] | None:
     """The conditions that are free of the outer row; None if one is tied otherwise than by an equality."""
-    kept: list[Bound] = []
+    kept: list[Expr] = []
     for condition in [part for whole in conditions for part in conjuncts(whole)]:
         if not _is_tied(condition, outer):
             kept.append(condition)
@@ -78,7 +78,7 @@ def _split(conditions: Sequence[Bound], outer: dict[int, Col], pairs: list[Pair]
     return tuple(kept)
 
 
-def _pair(condition: Bound, outer: dict[int, Col]) -> Pair | None:
+def _pair(condition: Expr, outer: dict[int, Col]) -> Pair | None:
     if not (isinstance(condition, Call) and condition.operator and condition.name == "="):
         return None
     a, b = condition.args
@@ -92,7 +92,7 @@ def _pair(condition: Bound, outer: dict[int, Col]) -> Pair | None:
 
 def _is_tied(part: Any, outer: dict[int, Col]) -> bool:
     """Whether an expression, or anything in an operator and below it, reads the outer row."""
-    if isinstance(part, Bound):
+    if isinstance(part, Expr):
         return any(isinstance(e, Param) and e.index in outer for e in walk(part))
     if isinstance(part, tuple):
         return any(_is_tied(item, outer) for item in part)

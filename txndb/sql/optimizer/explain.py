@@ -10,12 +10,12 @@ from txndb.sql.plan.expr import (
     OUTER_PARAM,
     Aggregate,
     And,
-    Bound,
     Call,
     Case,
     Coalesce,
     Col,
     Const,
+    Expr,
     Extreme,
     InList,
     InSet,
@@ -36,7 +36,7 @@ from txndb.sql.types import format_text
 from txndb.txn.api import Lock
 
 
-def expr_text(expr: Bound) -> str:
+def expr_text(expr: Expr) -> str:
     """A bound expression for people."""
     match expr:
         case Const():
@@ -71,7 +71,7 @@ def expr_text(expr: Bound) -> str:
     return _other(expr)
 
 
-def _other(expr: Bound) -> str:
+def _other(expr: Expr) -> str:
     match expr:
         case Case():
             whens = " ".join(f"WHEN {expr_text(c)} THEN {expr_text(r)}" for c, r in expr.whens)
@@ -92,10 +92,10 @@ def _other(expr: Bound) -> str:
     return type(expr).__name__
 
 
-def _with_operand(expr: Let) -> Bound:
+def _with_operand(expr: Let) -> Expr:
     """The body as it was written."""
 
-    def replace(node: Bound) -> Bound | None:
+    def replace(node: Expr) -> Expr | None:
         if isinstance(node, Let):
             return _with_operand(node)
         return expr.value if isinstance(node, Operand) else None
@@ -103,7 +103,7 @@ def _with_operand(expr: Let) -> Bound:
     return transform(expr.body, replace)
 
 
-def _list(exprs: Iterable[Bound]) -> str:
+def _list(exprs: Iterable[Expr]) -> str:
     return ", ".join(map(expr_text, exprs))
 
 

@@ -7,10 +7,10 @@ from typing import Final
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.plan.expr import (
     And,
-    Bound,
     Call,
     Col,
     Const,
+    Expr,
     InList,
     IsTest,
     MakeArray,
@@ -30,7 +30,7 @@ _WIDENING: Final = {
 }
 
 
-def is_leakproof(expr: Bound) -> bool:
+def is_leakproof(expr: Expr) -> bool:
     match expr:
         case Col() | Const() | Param() | And() | Or() | Not() | IsTest() | InList():
             harmless = True
@@ -43,7 +43,7 @@ def is_leakproof(expr: Bound) -> bool:
     return harmless and all(map(is_leakproof, expr.children()))
 
 
-def _compares(expr: Bound) -> bool:
+def _compares(expr: Expr) -> bool:
     if not isinstance(expr, Call | Quantified) or expr.name not in _COMPARISONS:
         return False
     left, right = (part.type for part in expr.children())
@@ -52,7 +52,7 @@ def _compares(expr: Bound) -> bool:
     return alike and left.kind not in ("array", "record")
 
 
-def computed_bound(condition: Bound) -> Bound | None:
+def computed_bound(condition: Expr) -> Expr | None:
     """Of a comparison that would be leakproof but for a side that is the same for all rows, that side. Once it was
     computed without a row, it cannot fail with one."""
     if not _compares(condition):

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from txndb.sql.catalog.partition_bounds import Division
+from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.optimizer.access_paths import strip_widening
-from txndb.sql.plan.expr import And, Bound, Call, InList, IsTest, Or, Quantified, columns_of, is_volatile
-from txndb.sql.plan.logical import Level
+from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile
+from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import SqlType, element_of
 
 Test = Callable[[Sequence[Any]], set[int]]
@@ -23,9 +23,9 @@ _TURNED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 class Pruning:
     """Of one scan."""
 
-    def __init__(self, table_id: int, levels: Mapping[int, Level], filters: Sequence[Bound]) -> None:
+    def __init__(self, table_id: int, levels: Mapping[int, PartitionLevel], filters: Sequence[Expr]) -> None:
         self._root, self._levels = table_id, levels
-        self.values: list[Bound] = []
+        self.values: list[Expr] = []
         """What keys are compared with."""
         self._tests = {one: self._all(level, filters) for one, level in levels.items()}
 
@@ -42,11 +42,11 @@ class Pruning:
         kept = children if test is None else filter(test(values).__contains__, children)
         return [member for child in kept for member in self.members(values, child)]
 
-    def _slot(self, value: Bound) -> int:
+    def _slot(self, value: Expr) -> int:
         self.values.append(value)
         return len(self.values) - 1
 
-    def _all(self, level: Level, conditions: Sequence[Bound]) -> Test | None:
+    def _all(self, level: PartitionLevel, conditions: Sequence[Expr]) -> Test | None:
         if len(level.key) > 1:
             equal = [
                 [v for c in conditions for op, v in _compared(part, c) if op == "="] for part in level.key
@@ -59,7 +59,7 @@ class Pruning:
         tests = [test for condition in conditions if (test := self._test(level, condition))]
         return (lambda values: set.intersection(*[test(values) for test in tests])) if tests else None
 
-    def _test(self, level: Level, condition: Bound) -> Test | None:
+    def _test(self, level: PartitionLevel, condition: Expr) -> Test | None:
         key, division = level.key[0], level.division
         match condition:
             case And():
@@ -82,7 +82,7 @@ class Pruning:
                 return self._comparison(division, operator, value)
         return None
 
-    def _comparison(self, division: Division, operator: str, value: Bound) -> Test:
+    def _comparison(self, division: PartitionBounds, operator: str, value: Expr) -> Test:
         slot = self._slot(value)
         return lambda values: division.may_hold(operator, values[slot])
 
@@ -95,7 +95,7 @@ def _any(tests: Sequence[Test | None]) -> Test | None:
     return (lambda values: {one for test in tests if test for one in test(values)}) if all(tests) else None
 
 
-def _compared(key: Bound, condition: Bound) -> Iterator[tuple[str, Bound]]:
+def _compared(key: Expr, condition: Expr) -> Iterator[tuple[str, Expr]]:
     """The condition as `key operator value`, if it is that."""
     if isinstance(condition, Call) and condition.operator and condition.name in _TURNED:
         left, right = condition.args
@@ -105,7 +105,7 @@ def _compared(key: Bound, condition: Bound) -> Iterator[tuple[str, Bound]]:
             yield _TURNED[condition.name], left
 
 
-def _is_about(key: Bound, side: Bound, value: Bound, type_: SqlType | None) -> bool:
+def _is_about(key: Expr, side: Expr, value: Expr, type_: SqlType | None) -> bool:
     """Whether one side is the key, and the other is known beforehand and ordered as keys are."""
     if type_ is None or key not in (side, strip_widening(side)) or columns_of(value) or is_volatile(value):
         return False

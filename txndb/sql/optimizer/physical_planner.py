@@ -26,7 +26,7 @@ from txndb.sql.optimizer.catalog_lookups import rows_asked_for
 from txndb.sql.optimizer.decorrelate import decorrelated
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import logical as lo
-from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, is_volatile, transform, walk
+from txndb.sql.plan.expr import Call, Col, Const, Expr, Param, columns_of, is_volatile, transform, walk
 from txndb.sql.plan.physical import (
     AppendRows,
     ApplyRows,
@@ -36,9 +36,9 @@ from txndb.sql.plan.physical import (
     FilterRows,
     FunctionRows,
     HashAggregate,
+    HashedSubPlan,
     HashJoin,
     IndexScan,
-    Keyed,
     LimitRows,
     LookupJoin,
     LoopJoin,
@@ -59,14 +59,14 @@ FAMILY_LOOKUPS_MAX = 100
 """A family is asked for each row of a join's other side only where so few are expected."""
 
 
-class Want(msgspec.Struct, frozen=True):
+class RequiredProps(msgspec.Struct, frozen=True):
     """What the consumer would like: an order, and whether it stops early."""
 
     order: Wanted = ()
     limited: bool = False
 
 
-NOTHING = Want()
+NOTHING = RequiredProps()
 
 
 def slots(columns: Sequence[Col]) -> dict[int, int]:
@@ -74,7 +74,7 @@ def slots(columns: Sequence[Col]) -> dict[int, int]:
     return {c.id: i for i, c in enumerate(columns)}
 
 
-def choose(node: lo.Logical, want: Want = NOTHING) -> Physical:
+def choose(node: lo.Logical, want: RequiredProps = NOTHING) -> Physical:
     """The physical plan of a logical one."""
     yield_point(5)
     match node:
@@ -126,10 +126,10 @@ def choose(node: lo.Logical, want: Want = NOTHING) -> Physical:
     return _shared_or_repeated(node, want)
 
 
-def _shared_or_repeated(node: lo.Logical, want: Want) -> Physical:
+def _shared_or_repeated(node: lo.Logical, want: RequiredProps) -> Physical:
     match node:
         case lo.ClaimRows():
-            rows = choose(node.input, Want(want.order) if _may_skip(node.targets) else want)
+            rows = choose(node.input, RequiredProps(want.order) if _may_skip(node.targets) else want)
             return ClaimedRows(
                 layout=rows.layout,
                 width=rows.width,
@@ -170,7 +170,7 @@ def _shared_or_repeated(node: lo.Logical, want: Want) -> Physical:
     raise InternalError(f"no physical operator for {type(node).__name__}")
 
 
-def _filter(below: Physical, conditions: tuple[Bound, ...]) -> Physical:
+def _filter(below: Physical, conditions: tuple[Expr, ...]) -> Physical:
     if not conditions:
         return below
     if isinstance(below, VirtualRows):
@@ -187,13 +187,13 @@ def _filter(below: Physical, conditions: tuple[Bound, ...]) -> Physical:
     )
 
 
-def _project(node: lo.Project, want: Want) -> Physical:
+def _project(node: lo.Project, want: RequiredProps) -> Physical:
     passed = {
         c.id for c, e in zip(node.columns, node.exprs, strict=True) if isinstance(e, Col) and e.id == c.id
     }
     inner = want
     if any(c not in passed for c, _ in want.order):
-        inner = Want((), want.limited and not want.order)
+        inner = RequiredProps((), want.limited and not want.order)
     below = choose(node.input, inner)
     if all(isinstance(e, Col) and e.id == c.id for c, e in zip(node.columns, node.exprs, strict=True)) and (
         below.layout == slots(node.columns) and below.width == len(node.columns)
@@ -249,10 +249,10 @@ def _wanted(items: Sequence[lo.SortItem]) -> Wanted | None:
     return tuple(wanted)
 
 
-def _sort(node: lo.Sort, want: Want) -> Physical:
+def _sort(node: lo.Sort, want: RequiredProps) -> Physical:
     wanted = _wanted(node.items)
     if wanted is not None:
-        below = choose(node.input, Want(wanted, want.limited))
+        below = choose(node.input, RequiredProps(wanted, want.limited))
         if satisfies(below, wanted):
             return below
     if wanted is None or not want.limited or not _members_satisfy(below, wanted):
@@ -276,8 +276,8 @@ def _members_satisfy(below: Physical, wanted: Wanted) -> bool:
     return isinstance(below, AppendRows) and all(satisfies(member, wanted) for member in below.members)
 
 
-def _limit(node: lo.Limit, want: Want) -> Physical:
-    below = choose(node.input, Want(want.order, limited=node.limit is not None))
+def _limit(node: lo.Limit, want: RequiredProps) -> Physical:
+    below = choose(node.input, RequiredProps(want.order, limited=node.limit is not None))
     bounds = tuple(b for b in (node.limit, node.offset) if b is not None)
     if node.limit is not None and not any(map(is_volatile, bounds)):  # each who has them evaluates them
         below = push_limit(below, bounds)
@@ -306,7 +306,7 @@ def _may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
     return not all(target.nowait for target in targets)
 
 
-def push_limit(node: Physical, bounds: tuple[Bound, ...]) -> Physical:
+def push_limit(node: Physical, bounds: tuple[Expr, ...]) -> Physical:
     """Tell scans and sorts that only the first so many rows are wanted."""
     match node:
         case SortRows() if node.ordering and _members_satisfy(node.input, node.ordering):
@@ -322,9 +322,9 @@ def push_limit(node: Physical, bounds: tuple[Bound, ...]) -> Physical:
     return node
 
 
-def _distinct(node: lo.Distinct, want: Want) -> Physical:
-    below = choose(node.input, Want(want.order))
-    keys: tuple[Bound, ...] = node.on or node.columns
+def _distinct(node: lo.Distinct, want: RequiredProps) -> Physical:
+    below = choose(node.input, RequiredProps(want.order))
+    keys: tuple[Expr, ...] = node.on or node.columns
     return DistinctRows(
         layout=below.layout,
         width=below.width,
@@ -341,7 +341,7 @@ def _aggregation(node: lo.Aggregation) -> Physical:
     wanted: Wanted = ()
     if node.keys and all(isinstance(k, Col) for k in node.keys):
         wanted = tuple((k.id, False) for k in node.keys if isinstance(k, Col))
-    below = choose(node.input, Want(wanted) if _cheap_order(node.input) else NOTHING)
+    below = choose(node.input, RequiredProps(wanted) if _cheap_order(node.input) else NOTHING)
     ordered = bool(wanted) and _grouped(below, wanted)
     nonnull = frozenset(
         c.id
@@ -422,10 +422,12 @@ def compact(below: Physical, columns: Sequence[Col]) -> Physical:
     )
 
 
-def _apply(node: lo.Apply, want: Want) -> Physical:
-    below = choose(node.input, Want(want.order, want.limited and not node.kind.startswith("lateral")))
+def _apply(node: lo.Apply, want: RequiredProps) -> Physical:
+    below = choose(
+        node.input, RequiredProps(want.order, want.limited and not node.kind.startswith("lateral"))
+    )
     limited = node.kind == "exists"
-    subplan = choose(node.subplan, Want((), limited))
+    subplan = choose(node.subplan, RequiredProps((), limited))
     if limited:
         subplan = push_limit(subplan, (Const(INT8, 1),))
     subplan = compact(subplan, node.subplan.columns)
@@ -459,7 +461,7 @@ def _apply(node: lo.Apply, want: Want) -> Physical:
     )
 
 
-def _keyed(node: lo.Apply, single: Physical) -> Keyed | None:
+def _keyed(node: lo.Apply, single: Physical) -> HashedSubPlan | None:
     """The way to answer for all rows at once, if there is one; `single` is that for one row."""
     if lo.is_volatile_plan(node.subplan) or _has_locks(node.subplan):
         return None
@@ -472,7 +474,7 @@ def _keyed(node: lo.Apply, single: Physical) -> Keyed | None:
         columns |= columns_of(inner)
     subplan = compact(choose(plan), tuple(columns.values()))
     own = {index for _, index in node.outer}
-    return Keyed(subplan, tuple(a for a, _ in pairs), tuple(b for _, b in pairs), _seeks(single, own))
+    return HashedSubPlan(subplan, tuple(a for a, _ in pairs), tuple(b for _, b in pairs), _seeks(single, own))
 
 
 def _seeks(node: Physical, own: set[int]) -> bool:
@@ -487,7 +489,7 @@ def _seeks(node: Physical, own: set[int]) -> bool:
 # --- joins
 
 
-def _join(node: lo.Join, want: Want) -> Physical:
+def _join(node: lo.Join, want: RequiredProps) -> Physical:
     if node.kind == "RIGHT":
         swapped = lo.Join(
             (*node.right.columns, *node.left.columns), "LEFT", node.right, node.left, node.conditions
@@ -495,7 +497,7 @@ def _join(node: lo.Join, want: Want) -> Physical:
         return _join(swapped, want)
     left_ids = {c.id for c in node.left.columns}
     inner_want = want if want.order and all(c in left_ids for c, _ in want.order) else NOTHING
-    left = choose(node.left, Want(inner_want.order, False))
+    left = choose(node.left, RequiredProps(inner_want.order, False))
     right = choose(node.right)
     pairs, rest = _equalities(node)
     if node.kind in ("INNER", "LEFT"):
@@ -550,12 +552,12 @@ def _joined_nonnull(kind: str, left: Physical, right: Physical) -> frozenset[int
     return left.nonnull if kind == "LEFT" else frozenset()
 
 
-def _equalities(node: lo.Join) -> tuple[list[tuple[Bound, Bound]], list[Bound]]:
+def _equalities(node: lo.Join) -> tuple[list[tuple[Expr, Expr]], list[Expr]]:
     """Equalities between an expression of the left and one of the right; the other conditions."""
     left_ids = {c.id for c in node.left.columns}
     right_ids = {c.id for c in node.right.columns}
-    pairs: list[tuple[Bound, Bound]] = []
-    rest: list[Bound] = []
+    pairs: list[tuple[Expr, Expr]] = []
+    rest: list[Expr] = []
     for condition in node.conditions:
         pair = None
         if isinstance(condition, Call) and condition.operator and condition.name == "=":
@@ -575,7 +577,7 @@ def _equalities(node: lo.Join) -> tuple[list[tuple[Bound, Bound]], list[Bound]]:
 
 
 def _lookup(
-    node: lo.Join, left: Physical, right: Physical, pairs: list[tuple[Bound, Bound]], rest: list[Bound]
+    node: lo.Join, left: Physical, right: Physical, pairs: list[tuple[Expr, Expr]], rest: list[Expr]
 ) -> Physical | None:
     """A lookup join, where the right is a table with an index on join columns and reading it whole costs more."""
     if not isinstance(node.right, lo.Scan) or not pairs:
@@ -631,7 +633,7 @@ def _lookup_in_family(node: lo.Join, scan: lo.Scan) -> Physical | None:
         return None
     outer = dict(zip(given, scan.probes, strict=False))
 
-    def handed(expr: Bound) -> Bound | None:
+    def handed(expr: Expr) -> Expr | None:
         return Param(expr.type, outer[expr]) if isinstance(expr, Col) and expr in outer else None
 
     probe = msgspec.structs.replace(

@@ -15,10 +15,10 @@ from txndb.sql.binder.dml import BoundDml, DmlBinder, no_rows
 from txndb.sql.binder.dml_policies import with_rights
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.from_clause import bind_common, plan_change
-from txndb.sql.binder.inheritance import is_stand_in
+from txndb.sql.binder.inheritance import is_append_rel
 from txndb.sql.binder.merge import bind_merge
 from txndb.sql.binder.queries import QueryBinder
-from txndb.sql.binder.scope import Common, Scope, Statement
+from txndb.sql.binder.scope import BindContext, Cte, Scope
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.optimizer.physical_planner import choose, compact
@@ -26,7 +26,7 @@ from txndb.sql.optimizer.rules import RULES
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
-from txndb.sql.plan.expr import Bound, Call, Col, Const
+from txndb.sql.plan.expr import Call, Col, Const, Expr
 from txndb.sql.plan.logical import Logical, Scan
 from txndb.sql.plan.physical import (
     ClaimedRows,
@@ -57,7 +57,7 @@ def rewrite(plan: Logical, trace: Trace | None = None) -> Logical:
     return plan
 
 
-def plan_statement(st: Statement, node: ast.Statement, *, to_run: bool = True) -> Plan:
+def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
     """Plan a query or a data change. Parameters nothing gave a type are text. 42501 without the rights for it, unless
     the plan is only to be looked at."""
     st.demands.with_policies = to_run
@@ -70,7 +70,7 @@ def plan_statement(st: Statement, node: ast.Statement, *, to_run: bool = True) -
     read = len(st.changes)
     _check_unnamed(st)
     if to_run:
-        st.demands.must_be_met()
+        st.demands.check_all()
     if st.changes:
         changes = tuple((change.number, change.plan.root) for change in st.changes)
         plan = msgspec.structs.replace(plan, changes=changes, locks=True, changes_read=read)
@@ -110,7 +110,7 @@ def _wants_constants(node: Root) -> bool:
     return any(map(_wants_constants, node.inputs()))
 
 
-def _plan_change(st: Statement, node: ast.Statement) -> Plan:
+def _plan_change(st: BindContext, node: ast.Statement) -> Plan:
     binder = DmlBinder(st)
     match node:
         case ast.Insert():
@@ -128,7 +128,7 @@ def _plan_change(st: Statement, node: ast.Statement) -> Plan:
     return _plan_dml(st, with_rights(binder, bound))
 
 
-def _plan_call(st: Statement, node: CallProcedure) -> Plan:
+def _plan_call(st: BindContext, node: CallProcedure) -> Plan:
     call = bind_routine(ExprBinder(st, Scope(), no_rows, clause="CALL arguments"), node.call, procedure=True)
     assert isinstance(call, Call)
     root = ConstantRows(layout={}, width=len(call.args), exprs=(call.args,))
@@ -136,7 +136,7 @@ def _plan_call(st: Statement, node: CallProcedure) -> Plan:
     return Plan(root=root, output=output or None, kind="CALL", procedure=call.fn)
 
 
-def _check_unnamed(st: Statement) -> None:
+def _check_unnamed(st: BindContext) -> None:
     """Common tables that nothing names are not run, but have to be right."""
     while st.unnamed:
         table, (common, visible) = st.unnamed.popitem()
@@ -145,7 +145,7 @@ def _check_unnamed(st: Statement) -> None:
         if isinstance(table.query, ast.Query):
             bind_common(QueryBinder(st), table, scope)
         else:
-            plan_change(st, Common(table, len(st.ctes), scope))
+            plan_change(st, Cte(table, len(st.ctes), scope))
 
 
 def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
@@ -165,7 +165,7 @@ def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
             _refuse_nested_as_of(item, top)
 
 
-def _plan_query(st: Statement, node: ast.Query) -> Plan:
+def _plan_query(st: BindContext, node: ast.Query) -> Plan:
     if isinstance(node.body, ast.Select) and len(node.body.targets) > TARGETS_MAX:
         raise too_many_targets()
     logical, names = QueryBinder(st).bind_query(node, Scope())
@@ -196,7 +196,7 @@ def _locks(node: Physical) -> bool:
     return any(_locks(child) for child in node.inputs())
 
 
-def output_columns(st: Statement, names: list[str], exprs: tuple[Bound, ...]) -> tuple[OutputColumn, ...]:
+def output_columns(st: BindContext, names: list[str], exprs: tuple[Expr, ...]) -> tuple[OutputColumn, ...]:
     """The result's description."""
     made = []
     for name, expr in zip(names, exprs, strict=True):
@@ -206,7 +206,7 @@ def output_columns(st: Statement, names: list[str], exprs: tuple[Bound, ...]) ->
     return tuple(made)
 
 
-def _plan_dml(st: Statement, bound: BoundDml) -> Plan:
+def _plan_dml(st: BindContext, bound: BoundDml) -> Plan:
     columns = bound.input.columns
     logical = rewrite(bound.input) if bound.kind == "INSERT" else _rewrite_target(bound)
     physical = choose(logical)
@@ -242,7 +242,7 @@ def _plan_dml(st: Statement, bound: BoundDml) -> Plan:
             )
         else:
             root = DeletePlan(table=bound.table, input=physical, layout=layout, returning=bound.returning)
-    if is_stand_in(bound.table):
+    if is_append_rel(bound.table):
         root = msgspec.structs.replace(root, family=bind_members(st, bound))
     output = None
     if bound.returning is not None:

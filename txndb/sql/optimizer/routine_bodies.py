@@ -13,7 +13,7 @@ from txndb.sql.binder.dml import no_rows
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.fields import place_of_field
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.variables import TRANSITION, Variables, argument_slots
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
 from txndb.sql.catalog.names import find_stored_type
@@ -26,7 +26,7 @@ from txndb.sql.parse import ast, parse
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.statements import Returns, parse_body
 from txndb.sql.parse.routinetree import Body, TypeOfColumn
-from txndb.sql.plan.expr import Bound, Col
+from txndb.sql.plan.expr import Col, Expr
 from txndb.sql.types.core import (
     BOOL,
     INT4,
@@ -72,7 +72,7 @@ class BoundBody(NamedTuple):
     given: Variables
 
 
-def declared_type(st: Statement, node: ast.TypeName | TypeOfColumn) -> Declared:
+def declared_type(st: BindContext, node: ast.TypeName | TypeOfColumn) -> Declared:
     """The type that a declaration names."""
     if isinstance(node, ast.TypeName):
         domain = find_domain(st, node.parts)
@@ -101,12 +101,12 @@ def declared_fields(catalog: Catalog, rows: SqlType) -> list[Declared]:
     ]
 
 
-def _of_field(st: Statement, rows: SqlType, name: str) -> Declared:
+def _of_field(st: BindContext, rows: SqlType, name: str) -> Declared:
     return declared_fields(st.catalog, rows)[place_of_field(st, rows, name, 0)[0]]
 
 
 def bind_body(
-    st: Statement, function: FunctionDesc, call: RoutineCall, trigger: TriggerDesc | None = None
+    st: BindContext, function: FunctionDesc, call: RoutineCall, trigger: TriggerDesc | None = None
 ) -> BoundBody:
     """The body for the types of one call; a trigger's result is a row of its table."""
     declared = [Declared(type_, a.domain_id) for type_, a in zip(call.types, function.arguments, strict=True)]
@@ -169,7 +169,7 @@ def located_in(body: Body) -> Iterator[None]:
         raise
 
 
-def bind_when(st: Statement, table: TableDesc | ViewDesc, condition: ast.Expr) -> Bound:
+def bind_when(st: BindContext, table: TableDesc | ViewDesc, condition: ast.Expr) -> Expr:
     """A trigger's WHEN. The ids of its columns are their places in NEW followed by OLD."""
     fields = as_fields(column for column in table.columns if not column.hidden)
     scope = Scope()
@@ -188,14 +188,16 @@ def declared_call(function: FunctionDesc) -> RoutineCall:
     )
 
 
-def plan_sql_body(st: Statement, function: FunctionDesc) -> list[SqlType] | None:
+def plan_sql_body(st: BindContext, function: FunctionDesc) -> list[SqlType] | None:
     """Plan the statements of a function in SQL, noting in `st` what they name; the types of the last one's columns."""
     body = bind_body(st, function, declared_call(function))
     output = None
     for sql in cast(list[pl.Sql], body.code):
         output = None
         if isinstance(sql.node, ast.Query | ast.Insert | ast.Update | ast.Delete | ast.Merge):
-            own = Statement(st.catalog, st.info, st.virtual, [one.type for one in body.declared], st.context)
+            own = BindContext(
+                st.catalog, st.info, st.virtual, [one.type for one in body.declared], st.context
+            )
             own.variables, own.relations, own.mentions, own.stars = (
                 body.given,
                 st.relations,

@@ -24,21 +24,21 @@ OUTER_PARAM: Final = 1 << 17
 """Parameters from this index on are columns of enclosing queries."""
 
 
-class Bound(msgspec.Struct, frozen=True):
+class Expr(msgspec.Struct, frozen=True):
     """Base of bound expressions."""
 
     type: SqlType
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         """The argument expressions."""
         return ()
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         """The same expression over other arguments."""
         return self
 
 
-class Const(Bound, frozen=True):
+class Const(Expr, frozen=True):
     """A value in internal representation, None for NULL. 1.0 and 1.00 are two constants, 0 and -0 as well."""
 
     value: Any
@@ -66,13 +66,13 @@ class Untyped(Const, frozen=True):
         return hash(self.value)
 
 
-class Param(Bound, frozen=True):
+class Param(Expr, frozen=True):
     """A parameter of the statement, from 0: the client's, then lifted literals; from OUTER_PARAM: outer columns."""
 
     index: int
 
 
-class Col(Bound, frozen=True):
+class Col(Expr, frozen=True):
     """A column of some operator below."""
 
     id: int
@@ -86,14 +86,14 @@ class Col(Bound, frozen=True):
         return self.id
 
 
-class Call(Bound, frozen=True):
+class Call(Expr, frozen=True):
     """A function, operator or cast applied to arguments. `source` is a Python template over {0}, {1}, …
 
     Two that are written alike are equal, also if they are volatile: GROUP BY and ORDER BY mean an output column then.
     """
 
     name: str
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
     fn: Callable[..., Any]
     source: str | None = None
     strict: bool = True
@@ -105,10 +105,10 @@ class Call(Bound, frozen=True):
     never_null: bool = False
     """The result is not NULL unless an argument is. Strictness does not imply this: `j ->> 'k'` is strict."""
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.args
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return msgspec.structs.replace(self, args=children)
 
     def __eq__(self, other: object) -> bool:
@@ -123,219 +123,219 @@ class Call(Bound, frozen=True):
         return hash((self.name, self.args))
 
 
-class And(Bound, frozen=True):
+class And(Expr, frozen=True):
     """Conjunction; at least two arguments."""
 
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.args
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return And(self.type, children)
 
 
-class Or(Bound, frozen=True):
+class Or(Expr, frozen=True):
     """Disjunction; at least two arguments."""
 
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.args
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return Or(self.type, children)
 
 
-class Not(Bound, frozen=True):
+class Not(Expr, frozen=True):
     """Negation."""
 
-    arg: Bound
+    arg: Expr
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return (self.arg,)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return Not(self.type, children[0])
 
 
-class IsTest(Bound, frozen=True):
+class IsTest(Expr, frozen=True):
     """`arg IS [NOT] NULL|TRUE|FALSE|UNKNOWN`."""
 
-    arg: Bound
+    arg: Expr
     test: str
     negated: bool
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return (self.arg,)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return IsTest(self.type, children[0], self.test, self.negated)
 
 
-class IsDistinct(Bound, frozen=True):
+class IsDistinct(Expr, frozen=True):
     """`left IS [NOT] DISTINCT FROM right`; `equal` is the equality of the two, over `children()`."""
 
     equal: Call
     negated: bool
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.equal.args
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return IsDistinct(self.type, msgspec.structs.replace(self.equal, args=children), self.negated)
 
 
-class InList(Bound, frozen=True):
+class InList(Expr, frozen=True):
     """`arg IN (items)` where all are of one type with plain Python equality."""
 
-    arg: Bound
-    items: tuple[Bound, ...]
+    arg: Expr
+    items: tuple[Expr, ...]
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return (self.arg, *self.items)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return InList(self.type, children[0], children[1:])
 
 
-class InSet(Bound, frozen=True):
+class InSet(Expr, frozen=True):
     """`arg IN (subquery)`: `members` is the column an `Apply` made, holding a `MemberSet`."""
 
-    arg: Bound
-    members: Bound
+    arg: Expr
+    members: Expr
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return (self.arg, self.members)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return InSet(self.type, children[0], children[1])
 
 
-class Case(Bound, frozen=True):
+class Case(Expr, frozen=True):
     """Searched CASE: pairs of condition and result, then the ELSE (a NULL constant if none)."""
 
-    whens: tuple[tuple[Bound, Bound], ...]
-    otherwise: Bound
+    whens: tuple[tuple[Expr, Expr], ...]
+    otherwise: Expr
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return (*(e for pair in self.whens for e in pair), self.otherwise)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         pairs = tuple((children[i], children[i + 1]) for i in range(0, len(children) - 1, 2))
         return Case(self.type, pairs, children[-1])
 
 
-class Let(Bound, frozen=True):
+class Let(Expr, frozen=True):
     """`body`, where `Operand` is `value`: evaluated once, however often it is named."""
 
-    value: Bound
-    body: Bound
+    value: Expr
+    body: Expr
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return (self.value, self.body)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return Let(self.type, *children)
 
 
 class Each(Let, frozen=True):
     """The array `value`, after `body` was evaluated with each of its elements as `Operand`: for its errors."""
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return Each(self.type, *children)
 
 
-class Operand(Bound, frozen=True):
+class Operand(Expr, frozen=True):
     """The value of the innermost `Let` around it."""
 
 
-class Coalesce(Bound, frozen=True):
+class Coalesce(Expr, frozen=True):
     """The first argument that is not NULL."""
 
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.args
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return Coalesce(self.type, children)
 
 
-class Extreme(Bound, frozen=True):
+class Extreme(Expr, frozen=True):
     """GREATEST or LEAST: NULLs are ignored. `less` compares two values of the type."""
 
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
     greatest: bool
     less: Callable[[Any, Any], Any]
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.args
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return msgspec.structs.replace(self, args=children)
 
 
-class Quantified(Bound, frozen=True):
+class Quantified(Expr, frozen=True):
     """`left op ANY|ALL (array)`; `compare` is the operator's function on two non-NULL values."""
 
-    left: Bound
-    array: Bound
+    left: Expr
+    array: Expr
     compare: Callable[[Any, Any], Any]
     name: str
     all: bool
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return (self.left, self.array)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return msgspec.structs.replace(self, left=children[0], array=children[1])
 
 
-class MakeArray(Bound, frozen=True):
+class MakeArray(Expr, frozen=True):
     """`ARRAY[…]`, and the record of a row constructor (`type` says which)."""
 
-    items: tuple[Bound, ...]
+    items: tuple[Expr, ...]
     names: tuple[str, ...] = ()
     """Of the fields of a table's row."""
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.items
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return MakeArray(self.type, children, self.names)
 
 
-class Subscript(Bound, frozen=True):
+class Subscript(Expr, frozen=True):
     """`base[index]`, from 1 (from 0 for int2vector and oidvector); NULL outside."""
 
-    base: Bound
-    index: Bound
+    base: Expr
+    index: Expr
     origin: int = 1
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return (self.base, self.index)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return Subscript(self.type, children[0], children[1], self.origin)
 
 
-class Aggregate(Bound, frozen=True):
+class Aggregate(Expr, frozen=True):
     """An aggregate call; the binder replaces it by a column of an `Aggregation`."""
 
     name: str
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
     spec: Any
     """The `types` package's Aggregate."""
     distinct: bool = False
-    filter: Bound | None = None
-    order_by: tuple[tuple[Bound, bool, bool], ...] = ()
+    filter: Expr | None = None
+    order_by: tuple[tuple[Expr, bool, bool], ...] = ()
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         extra = () if self.filter is None else (self.filter,)
         return (*self.args, *extra, *(key for key, _, _ in self.order_by))
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         count = len(self.args)
         rest = children[count:]
         condition = None
@@ -357,15 +357,15 @@ class Aggregate(Bound, frozen=True):
         return hash((self.name, self.args))
 
 
-class Grouping(Bound, frozen=True):
+class Grouping(Expr, frozen=True):
     """GROUPING(…): which of the keys a grouping set lacks; the binder replaces it."""
 
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.args
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return Grouping(self.type, children)
 
 
@@ -379,27 +379,27 @@ class Frame(msgspec.Struct, frozen=True):
     mode: str = "RANGE"
     start: str = "unbounded preceding"
     end: str = "current"
-    first: Bound | None = None
-    last: Bound | None = None
+    first: Expr | None = None
+    last: Expr | None = None
     exclude: str = ""
-    value: Bound | None = None
-    low: Bound | None = None
-    high: Bound | None = None
+    value: Expr | None = None
+    low: Expr | None = None
+    high: Expr | None = None
 
 
-class SetCall(Bound, frozen=True):
+class SetCall(Expr, frozen=True):
     """A call that returns a set, as a value; the binder replaces it by columns of a `FunctionScan`."""
 
     maker: str
     """The executor's name for the function."""
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
     results: tuple[tuple[SqlType, str], ...]
     position: int = 0
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         return self.args
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return SetCall(self.type, self.maker, children, self.results, self.position)
 
     def __eq__(self, other: object) -> bool:
@@ -412,25 +412,25 @@ class SetCall(Bound, frozen=True):
         return hash((self.maker, self.args))
 
 
-class WindowCall(Bound, frozen=True):
+class WindowCall(Expr, frozen=True):
     """A call with OVER; the binder replaces it by a column of a `Window`."""
 
     name: str
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
     spec: Any
     """Of an aggregate: the `types` package's."""
-    filter: Bound | None
-    partition: tuple[Bound, ...]
-    order: tuple[tuple[Bound, bool, bool], ...]
+    filter: Expr | None
+    partition: tuple[Expr, ...]
+    order: tuple[tuple[Expr, bool, bool], ...]
     """(key, descending, NULLs first)"""
     frame: Frame
 
-    def children(self) -> tuple[Bound, ...]:
+    def children(self) -> tuple[Expr, ...]:
         frame = self.frame
         some = [e for e in (self.filter, frame.value, frame.low, frame.high) if e is not None]
         return (*self.args, *self.partition, *(key for key, _, _ in self.order), *some)
 
-    def with_children(self, children: tuple[Bound, ...]) -> Bound:
+    def with_children(self, children: tuple[Expr, ...]) -> Expr:
         left = iter(children)
         args = tuple(next(left) for _ in self.args)
         partition = tuple(next(left) for _ in self.partition)
@@ -445,7 +445,7 @@ class WindowCall(Bound, frozen=True):
         )
 
 
-def walk(expr: Bound) -> Iterator[Bound]:
+def walk(expr: Expr) -> Iterator[Expr]:
     """The expression and everything below it."""
     stack = [expr]
     while stack:
@@ -455,7 +455,7 @@ def walk(expr: Bound) -> Iterator[Bound]:
         stack.extend(node.children())
 
 
-def transform(expr: Bound, fn: Callable[[Bound], Bound | None]) -> Bound:
+def transform(expr: Expr, fn: Callable[[Expr], Expr | None]) -> Expr:
     """Rebuild top-down: where `fn` gives a replacement it is taken as is, elsewhere the children are rebuilt."""
     yield_point()
     replaced = fn(expr)
@@ -470,17 +470,17 @@ def transform(expr: Bound, fn: Callable[[Bound], Bound | None]) -> Bound:
     return expr.with_children(rebuilt)
 
 
-def columns_of(expr: Bound) -> dict[int, Col]:
+def columns_of(expr: Expr) -> dict[int, Col]:
     """The columns an expression refers to, by id, in order of appearance."""
     return {node.id: node for node in walk(expr) if isinstance(node, Col)}
 
 
-def is_volatile(expr: Bound) -> bool:
+def is_volatile(expr: Expr) -> bool:
     """Whether evaluating it twice may give two values."""
     return any(isinstance(node, Call) and node.volatility == "v" for node in walk(expr))
 
 
-def needs_grouping(expr: Bound) -> bool:
+def needs_grouping(expr: Expr) -> bool:
     """Whether it has a value for a group only."""
     return any(isinstance(node, Aggregate | Grouping) for node in walk(expr))
 
@@ -488,26 +488,26 @@ def needs_grouping(expr: Bound) -> bool:
 class Places:
     """An index of a list of expressions, which finds the position of one without comparing it with all."""
 
-    def __init__(self, exprs: Iterable[Bound] = ()) -> None:
+    def __init__(self, exprs: Iterable[Expr] = ()) -> None:
         self._count = 0
         self._by_identity: dict[int, int] = {}
-        self._by_outline: dict[tuple[object, ...], list[tuple[Bound, int]]] = {}
+        self._by_outline: dict[tuple[object, ...], list[tuple[Expr, int]]] = {}
         for expr in exprs:
             self.append(expr)
 
     @staticmethod
-    def _outline(expr: Bound) -> tuple[object, ...]:
+    def _outline(expr: Expr) -> tuple[object, ...]:
         """Return a hashable value that equal expressions share. Not all expressions are hashable themselves."""
         return tuple(
             hash(node) if isinstance(node, Col | Const | Param) else type(node) for node in walk(expr)
         )
 
-    def append(self, expr: Bound) -> None:
+    def append(self, expr: Expr) -> None:
         self._by_identity.setdefault(id(expr), self._count)
         self._by_outline.setdefault(self._outline(expr), []).append((expr, self._count))
         self._count += 1
 
-    def get(self, expr: Bound) -> int | None:
+    def get(self, expr: Expr) -> int | None:
         """Return the position of the expression itself, or else of the first that is equal to it."""
         at = self._by_identity.get(id(expr))
         if at is not None:
@@ -516,12 +516,12 @@ class Places:
             (at for other, at in self._by_outline.get(self._outline(expr), ()) if other == expr), None
         )
 
-    def __getitem__(self, expr: Bound) -> int:
+    def __getitem__(self, expr: Expr) -> int:
         at = self.get(expr)
         assert at is not None
         return at
 
-    def add(self, expr: Bound) -> bool:
+    def add(self, expr: Expr) -> bool:
         """Append the expression unless it is there, or an equal one that is not volatile. Return whether it was new."""
         is_new = id(expr) not in self._by_identity and (self.get(expr) is None or is_volatile(expr))
         if is_new:
@@ -529,7 +529,7 @@ class Places:
         return is_new
 
 
-def conjuncts(expr: Bound | None) -> list[Bound]:
+def conjuncts(expr: Expr | None) -> list[Expr]:
     """The parts of a conjunction."""
     if expr is None:
         return []

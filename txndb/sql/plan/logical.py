@@ -12,9 +12,9 @@ import msgspec
 
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
-from txndb.sql.catalog.partition_bounds import Division
+from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.virtual import VirtualTable
-from txndb.sql.plan.expr import Aggregate, Bound, Col, WindowCall, is_volatile
+from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall, is_volatile
 from txndb.txn.api import Lock
 
 JoinKind = Literal["INNER", "LEFT", "RIGHT", "FULL"]
@@ -35,12 +35,12 @@ class Logical(msgspec.Struct, frozen=True, eq=False):
         return self
 
 
-class Level(msgspec.Struct, frozen=True, eq=False):
+class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
     """A partitioned table, with its key over the columns of a scan."""
 
     table: TableDesc
-    division: Division
-    key: tuple[Bound, ...]
+    division: PartitionBounds
+    key: tuple[Expr, ...]
 
 
 class Scan(Logical, frozen=True, eq=False):
@@ -48,18 +48,18 @@ class Scan(Logical, frozen=True, eq=False):
 
     table: TableDesc
     alias: str
-    filters: tuple[Bound, ...] = ()
+    filters: tuple[Expr, ...] = ()
     needed: frozenset[int] | None = None
     """Ids of the columns anything above reads; None: all."""
     lock: Lock = Lock.NONE
     """How the rows that it chooses are locked, beyond what any read of the transaction locks."""
     wait_policy: str = ""
     """BLOCK, NOWAIT or SKIP LOCKED if a locking clause names the table. With SKIP LOCKED the scan locks nothing."""
-    expressions: tuple[tuple[Col, Bound], ...] = ()
+    expressions: tuple[tuple[Col, Expr], ...] = ()
     """What the hidden columns of indexes hold: expressions, and the conditions of partial ones."""
     members: tuple[Scan, ...] | None = None
     """Of a family, for which `table` stands in (`families`). Columns of one name have one id."""
-    levels: dict[int, Level] = {}
+    levels: dict[int, PartitionLevel] = {}
     probes: tuple[int, ...] = ()
     """Spare parameters, by which a join may hand its other side's columns to a family."""
     guarded: bool = False
@@ -81,7 +81,7 @@ class FunctionScan(Logical, frozen=True, eq=False):
     """
 
     name: str
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
     ordinality: bool = False
     lockstep: tuple[tuple[str, int, int], ...] = ()
 
@@ -89,14 +89,14 @@ class FunctionScan(Logical, frozen=True, eq=False):
 class ValuesRows(Logical, frozen=True, eq=False):
     """Constant rows. One row without columns is a SELECT without FROM."""
 
-    rows: tuple[tuple[Bound, ...], ...]
+    rows: tuple[tuple[Expr, ...], ...]
 
 
 class Filter(Logical, frozen=True, eq=False):
     """Rows for which every condition is true."""
 
     input: Logical
-    conditions: tuple[Bound, ...]
+    conditions: tuple[Expr, ...]
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.input,)
@@ -122,7 +122,7 @@ class Project(Logical, frozen=True, eq=False):
     """One output column per expression."""
 
     input: Logical
-    exprs: tuple[Bound, ...]
+    exprs: tuple[Expr, ...]
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.input,)
@@ -137,7 +137,7 @@ class Join(Logical, frozen=True, eq=False):
     kind: JoinKind
     left: Logical
     right: Logical
-    conditions: tuple[Bound, ...]
+    conditions: tuple[Expr, ...]
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.left, self.right)
@@ -151,7 +151,7 @@ class Aggregation(Logical, frozen=True, eq=False):
     """Groups by `keys`; the columns are the keys', then the aggregates'. Without keys: exactly one row."""
 
     input: Logical
-    keys: tuple[Bound, ...]
+    keys: tuple[Expr, ...]
     aggregates: tuple[Aggregate, ...]
 
     def inputs(self) -> tuple[Logical, ...]:
@@ -178,7 +178,7 @@ class Window(Logical, frozen=True, eq=False):
 class SortItem(msgspec.Struct, frozen=True):
     """One sort key."""
 
-    expr: Bound
+    expr: Expr
     descending: bool = False
     nulls_first: bool = False
 
@@ -200,8 +200,8 @@ class Limit(Logical, frozen=True, eq=False):
     """Skip `offset` rows, then at most `limit`; None: none, all."""
 
     input: Logical
-    limit: Bound | None
-    offset: Bound | None
+    limit: Expr | None
+    offset: Expr | None
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.input,)
@@ -214,7 +214,7 @@ class Distinct(Logical, frozen=True, eq=False):
     """The first row of each combination of `on` (all columns when it is empty)."""
 
     input: Logical
-    on: tuple[Bound, ...] = ()
+    on: tuple[Expr, ...] = ()
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.input,)
@@ -362,7 +362,7 @@ def _holds_volatile(part: object) -> bool:
         return any(map(_holds_volatile, part))
     if isinstance(part, SortItem):
         return is_volatile(part.expr)
-    return isinstance(part, Bound) and is_volatile(part)
+    return isinstance(part, Expr) and is_volatile(part)
 
 
 def transform_up(plan: Logical, fn: Any) -> Logical:

@@ -12,8 +12,8 @@ import msgspec
 
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
-from txndb.sql.plan.expr import Aggregate, Bound, Col, WindowCall
-from txndb.sql.plan.logical import ApplyKind, JoinKind, Level, LockTarget, SortItem
+from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
+from txndb.sql.plan.logical import ApplyKind, JoinKind, LockTarget, PartitionLevel, SortItem
 from txndb.txn.api import Lock
 
 
@@ -39,11 +39,11 @@ class Bounds(msgspec.Struct, frozen=True):
     """Which part of an index: the first columns equal to `equal` (`in_list` gives several values for the last of
     them), and a range of the column after them."""
 
-    equal: tuple[Bound, ...] = ()
-    in_list: tuple[Bound, ...] | None = None
-    low: Bound | None = None
+    equal: tuple[Expr, ...] = ()
+    in_list: tuple[Expr, ...] | None = None
+    low: Expr | None = None
     low_inclusive: bool = True
-    high: Bound | None = None
+    high: Expr | None = None
     high_inclusive: bool = True
     spread: bool = False
     """Whether `in_list` is one array, whose elements are meant."""
@@ -60,7 +60,7 @@ class Search(msgspec.Struct, frozen=True):
     index: IndexDesc
     place: int
     operator: str
-    value: Bound
+    value: Expr
 
 
 class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
@@ -73,7 +73,7 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     index: IndexDesc
     alias: str
     bounds: Bounds
-    filters: tuple[Bound, ...] = ()
+    filters: tuple[Expr, ...] = ()
     columns: tuple[Col, ...] = ()
     used: frozenset[int] | None = None
     """Ids of the columns that anybody reads; None: all."""
@@ -81,7 +81,7 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """All columns of a unique index are given: gets, not scans."""
     covering: bool = True
     reverse: bool = False
-    limit: tuple[Bound, ...] = ()
+    limit: tuple[Expr, ...] = ()
     """At most their sum of rows that pass is wanted; (): all."""
     lock: Lock = Lock.NONE
     wait_policy: str = ""
@@ -107,7 +107,7 @@ class VirtualRows(Physical, frozen=True, eq=False, kw_only=True):
     """Rows of a virtual table."""
 
     table: VirtualTable
-    asked: Bound | None = None
+    asked: Expr | None = None
     """The name or oid of the only object that the rows are about; None: they are a list."""
     by_oid: bool = False
 
@@ -116,7 +116,7 @@ class FunctionRows(Physical, frozen=True, eq=False, kw_only=True):
     """Rows made by a set-returning function, or by several in lockstep."""
 
     name: str
-    args: tuple[Bound, ...]
+    args: tuple[Expr, ...]
     ordinality: bool = False
     lockstep: tuple[tuple[str, int, int], ...] = ()
 
@@ -124,14 +124,14 @@ class FunctionRows(Physical, frozen=True, eq=False, kw_only=True):
 class ConstantRows(Physical, frozen=True, eq=False, kw_only=True):
     """Rows of expressions without columns."""
 
-    exprs: tuple[tuple[Bound, ...], ...]
+    exprs: tuple[tuple[Expr, ...], ...]
 
 
 class FilterRows(Physical, frozen=True, eq=False, kw_only=True):
     """Rows that pass."""
 
     input: Physical
-    conditions: tuple[Bound, ...]
+    conditions: tuple[Expr, ...]
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.input,)
@@ -141,7 +141,7 @@ class ProjectRows(Physical, frozen=True, eq=False, kw_only=True):
     """New rows, one slot per expression."""
 
     input: Physical
-    exprs: tuple[Bound, ...]
+    exprs: tuple[Expr, ...]
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.input,)
@@ -153,9 +153,9 @@ class HashJoin(Physical, frozen=True, eq=False, kw_only=True):
     kind: JoinKind
     left: Physical
     right: Physical
-    left_keys: tuple[Bound, ...]
-    right_keys: tuple[Bound, ...]
-    conditions: tuple[Bound, ...]
+    left_keys: tuple[Expr, ...]
+    right_keys: tuple[Expr, ...]
+    conditions: tuple[Expr, ...]
     """Besides the equalities; part of the join condition."""
 
     def inputs(self) -> tuple[Physical, ...]:
@@ -169,7 +169,7 @@ class LookupJoin(Physical, frozen=True, eq=False, kw_only=True):
     kind: JoinKind
     left: Physical
     inner: IndexScan
-    conditions: tuple[Bound, ...]
+    conditions: tuple[Expr, ...]
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.left, self.inner)
@@ -181,7 +181,7 @@ class LoopJoin(Physical, frozen=True, eq=False, kw_only=True):
     kind: JoinKind
     left: Physical
     right: Physical
-    conditions: tuple[Bound, ...]
+    conditions: tuple[Expr, ...]
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.left, self.right)
@@ -191,7 +191,7 @@ class HashAggregate(Physical, frozen=True, eq=False, kw_only=True):
     """Groups by hash; `ordered` when the input is sorted by the keys, so that groups are finished as they end."""
 
     input: Physical
-    keys: tuple[Bound, ...]
+    keys: tuple[Expr, ...]
     aggregates: tuple[Aggregate, ...]
     ordered: bool = False
 
@@ -214,7 +214,7 @@ class SortRows(Physical, frozen=True, eq=False, kw_only=True):
 
     input: Physical
     items: tuple[SortItem, ...]
-    limit: tuple[Bound, ...] = ()
+    limit: tuple[Expr, ...] = ()
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.input,)
@@ -224,8 +224,8 @@ class LimitRows(Physical, frozen=True, eq=False, kw_only=True):
     """Skips `offset` rows, then passes `limit`."""
 
     input: Physical
-    limit: Bound | None
-    offset: Bound | None
+    limit: Expr | None
+    offset: Expr | None
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.input,)
@@ -235,7 +235,7 @@ class DistinctRows(Physical, frozen=True, eq=False, kw_only=True):
     """First row of each combination of `keys`."""
 
     input: Physical
-    keys: tuple[Bound, ...]
+    keys: tuple[Expr, ...]
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.input,)
@@ -254,12 +254,12 @@ class SetOperation(Physical, frozen=True, eq=False, kw_only=True):
         return (self.left, self.right)
 
 
-class Keyed(msgspec.Struct, frozen=True, eq=False):
+class HashedSubPlan(msgspec.Struct, frozen=True, eq=False):
     """A subplan without the equalities that tie it to the outer row; see `decorrelate`."""
 
     subplan: Physical
-    inner: tuple[Bound, ...]
-    outer: tuple[Bound, ...]
+    inner: tuple[Expr, ...]
+    outer: tuple[Expr, ...]
     indexed: bool
     """Whether an index finds the rows of one outer row."""
 
@@ -275,7 +275,7 @@ class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
     """It is volatile: run for each row, also of the same outer values."""
     first: int | None = None
     """The parameter that gets its value before the input runs."""
-    keyed: Keyed | None = None
+    keyed: HashedSubPlan | None = None
     may_fail: bool = False
 
     def inputs(self) -> tuple[Physical, ...]:
@@ -287,7 +287,7 @@ class ClaimedRows(Physical, frozen=True, eq=False, kw_only=True):
 
     input: Physical
     targets: tuple[LockTarget, ...]
-    limit: tuple[Bound, ...] = ()
+    limit: tuple[Expr, ...] = ()
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.input,)
@@ -342,8 +342,8 @@ class ConflictClause(msgspec.Struct, frozen=True):
 
     arbiters: tuple[int, ...]
     update: bool
-    assignments: tuple[tuple[int, Bound], ...] = ()
-    condition: Bound | None = None
+    assignments: tuple[tuple[int, Expr], ...] = ()
+    condition: Expr | None = None
     layout: dict[int, int] = {}
 
 
@@ -351,12 +351,12 @@ PARTITION_CHECK: Final = ""
 """Among the checks of a partition: the name of that of its bounds."""
 
 
-class FamilyPlan(msgspec.Struct, frozen=True, eq=False):
+class InheritancePlan(msgspec.Struct, frozen=True, eq=False):
     """Of a change whose table is a stand-in for this one. `condition`: its own bounds, if it is a partition."""
 
     table: TableDesc
-    levels: dict[int, Level]
-    condition: Bound
+    levels: dict[int, PartitionLevel]
+    condition: Expr
     members: dict[int, InsertPlan]
     """What writing to each needs; they have no source."""
 
@@ -367,15 +367,15 @@ class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     table: TableDesc
     source: Physical
     layout: dict[int, int]
-    checks: tuple[tuple[str, Bound], ...] = ()
-    generated: tuple[tuple[int, Bound], ...] = ()
+    checks: tuple[tuple[str, Expr], ...] = ()
+    generated: tuple[tuple[int, Expr], ...] = ()
     """What the generated columns hold, by position."""
     conflict: ConflictClause | None = None
-    views: tuple[tuple[str, Bound], ...] = ()
+    views: tuple[tuple[str, Expr], ...] = ()
     """The conditions of views WITH CHECK OPTION, over the stored row."""
-    returning: tuple[Bound, ...] | None = None
-    family: FamilyPlan | None = None
-    from_family: tuple[Bound, ...] = ()
+    returning: tuple[Expr, ...] | None = None
+    family: InheritancePlan | None = None
+    from_family: tuple[Expr, ...] = ()
     """Of a member: its new row, over the stand-in's."""
 
 
@@ -383,8 +383,8 @@ class MergeAction(msgspec.Struct, frozen=True):
     """A WHEN of MERGE, over the whole input row. `event` "" does nothing; `values` are by position."""
 
     event: str
-    conditions: tuple[Bound, ...] = ()
-    values: tuple[tuple[int, Bound], ...] = ()
+    conditions: tuple[Expr, ...] = ()
+    values: tuple[tuple[int, Expr], ...] = ()
 
 
 class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -393,14 +393,14 @@ class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     table: TableDesc
     input: Physical
     layout: dict[int, int]
-    assignments: tuple[tuple[int, Bound], ...]
+    assignments: tuple[tuple[int, Expr], ...]
     actions: tuple[MergeAction, ...] = ()
     """Of a MERGE, instead of assignments: the stored row is all NULL where none matches."""
-    views: tuple[tuple[str, Bound], ...] = ()
-    checks: tuple[tuple[str, Bound], ...] = ()
-    generated: tuple[tuple[int, Bound], ...] = ()
-    returning: tuple[Bound, ...] | None = None
-    family: FamilyPlan | None = None
+    views: tuple[tuple[str, Expr], ...] = ()
+    checks: tuple[tuple[str, Expr], ...] = ()
+    generated: tuple[tuple[int, Expr], ...] = ()
+    returning: tuple[Expr, ...] | None = None
+    family: InheritancePlan | None = None
 
 
 class DeletePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -409,8 +409,8 @@ class DeletePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     table: TableDesc
     input: Physical
     layout: dict[int, int]
-    returning: tuple[Bound, ...] | None = None
-    family: FamilyPlan | None = None
+    returning: tuple[Expr, ...] | None = None
+    family: InheritancePlan | None = None
 
 
 Root = Physical | InsertPlan | UpdatePlan | DeletePlan

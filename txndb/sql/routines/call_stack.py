@@ -23,10 +23,10 @@ from txndb.errors import (
     TxndbError,
     sql_error,
 )
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
-from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
@@ -61,7 +61,7 @@ class Running(NamedTuple):
     subqueries: dict[Any, Any]
 
 
-class Nesting:
+class CallStack:
     """One session's."""
 
     block: Block
@@ -105,15 +105,17 @@ class Nesting:
         """As it is now, and noting."""
         return self.context.look_into(self.block.bound() or wait(self.block.current_catalog()), self.block)
 
-    def kept(self, key: object, make: Callable[[Statement], T]) -> T:
+    def kept(self, key: object, make: Callable[[BindContext], T]) -> T:
         """What `make` gives, made once for a catalogue and role; what it has looked up is used from here on."""
         block, context = self.block, self.context
         while True:
             catalog = block.bound() or wait(block.current_catalog())
             found: Any = catalog.derived.get((key, context.info.rights_key))
             if found is None:
-                uses: set[Use] = set()
-                st = Statement(catalog.noting(uses), context.info, context.services.virtual, [], context.env)
+                uses: set[LookupKey] = set()
+                st = BindContext(
+                    catalog.noting(uses), context.info, context.services.virtual, [], context.env
+                )
                 try:
                     found = make(st), frozenset(uses)
                 except TxndbError:

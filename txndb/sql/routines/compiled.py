@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from txndb.sql.binder.coerce import coerce_anyhow
+from txndb.sql.binder.coerce import coerce_explicitly
 from txndb.sql.binder.dml import no_rows
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.fields import all_fields, unless_null
 from txndb.sql.binder.inline_subqueries import InlineQuery
-from txndb.sql.binder.scope import Scope, Statement
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -19,7 +19,7 @@ from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.routine_bodies import BoundBody, Declared
 from txndb.sql.parse.plpgsql import tree as pl
-from txndb.sql.plan.expr import Bound, Call, Const, MakeArray, Param, walk
+from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.physical import ConstantRows, Plan, ProjectRows
 from txndb.sql.types.core import UNKNOWN, SqlType
 from txndb.sql.types.nested.records import class_of
@@ -52,7 +52,7 @@ def _evaluator(plan: Plan) -> Callable[[Any, Sequence[Any], Any], Any] | None:
     return None
 
 
-class Program:
+class CompiledRoutine:
     """Shared by the sessions of a node, and dropped with its catalogue."""
 
     def __init__(self, function: FunctionDesc, body: BoundBody, result: SqlType) -> None:
@@ -76,21 +76,21 @@ class Program:
         return found
 
 
-def converter(st: Statement, source: SqlType, target: Declared) -> Convert:
+def converter(st: BindContext, source: SqlType, target: Declared) -> Convert:
     """What assigning does to a value. Rows go field by field: what is missing is NULL, what is more is dropped."""
-    value: Bound = Param(source, 0)
+    value: Expr = Param(source, 0)
     if source.fields and (wanted := fields_of(st.catalog, target.type)):
 
-        def reshaped(row: Bound) -> Bound:
+        def reshaped(row: Expr) -> Expr:
             given = [field for _, field in all_fields(st, row)] + [Const(UNKNOWN, None)] * len(wanted)
             items = tuple(
-                coerce_anyhow(st, field, type_) for field, (_, type_) in zip(given, wanted, strict=False)
+                coerce_explicitly(st, field, type_) for field, (_, type_) in zip(given, wanted, strict=False)
             )
             return MakeArray(target.type, items, tuple(name for name, _ in wanted))
 
         value = unless_null(value, reshaped)
     elif source.oid != UNKNOWN.oid:
-        value = coerce_anyhow(st, value, target.type)
+        value = coerce_explicitly(st, value, target.type)
     else:
         value = Const(target.type, None)
     tested = ExprBinder(st, Scope(), no_rows).in_domain(value, target.domain_id)

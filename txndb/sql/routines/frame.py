@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.calls import gives_whole_result
 from txndb.sql.binder.fields import with_field
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.binder.variables import TRANSITION, Variables, not_assigned
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.optimizer.routine_bodies import Declared, declared_fields
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.walk import nodes_in
-from txndb.sql.routines.call_stack import Nesting
-from txndb.sql.routines.compiled import Planned, Program
+from txndb.sql.routines.call_stack import CallStack
+from txndb.sql.routines.compiled import CompiledRoutine, Planned
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types import format_text
@@ -37,7 +37,7 @@ class Answer(NamedTuple):
 class Activation:
     """`may_commit`: whether nothing but CALL and DO lies between it and a client without a transaction."""
 
-    def __init__(self, nesting: Nesting, program: Program, *, may_commit: bool = False) -> None:
+    def __init__(self, nesting: CallStack, program: CompiledRoutine, *, may_commit: bool = False) -> None:
         self.nesting = nesting
         self.program = program
         self.may_commit = may_commit
@@ -200,7 +200,7 @@ class Activation:
         if row is None and rows == RECORD:
             raise not_assigned(name)
 
-        def find(st: Statement) -> tuple[type[Record], int, Declared]:
+        def find(st: BindContext) -> tuple[type[Record], int, Declared]:
             now = self._type_now(place.slot)
             made = class_of(fields_of(st.catalog, now))
             if place.field not in made.names:

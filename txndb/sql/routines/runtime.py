@@ -14,7 +14,7 @@ from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.definitions import parse_located
 from txndb.sql.binder.inline_subqueries import InlineQuery
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
@@ -25,15 +25,15 @@ from txndb.sql.executor.codegen import Codegen, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.apply import Apply
-from txndb.sql.executor.statement_snapshot import Frozen
+from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.sql.executor.triggers import Firing
 from txndb.sql.optimizer.physical_planner import choose, compact
 from txndb.sql.optimizer.planner import rewrite
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, located_in, must_know_language
 from txndb.sql.parse.routinetree import Do
 from txndb.sql.plan.expr import OUTER_PARAM, columns_of
-from txndb.sql.routines.call_stack import STEPS_OF_SQL, Nesting, Running
-from txndb.sql.routines.compiled import Program
+from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, Running
+from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
 from txndb.sql.routines.interpreter import Interpreter
 from txndb.sql.session.session import Session
@@ -51,8 +51,8 @@ class Routines:
     """One session's."""
 
     def __init__(self, session: Session) -> None:
-        self.nesting = Nesting(session)
-        self.watchers: list[Frozen] = []
+        self.nesting = CallStack(session)
+        self.watchers: list[StatementSnapshot] = []
         """Who has to hear of rows that are written."""
         self._session = session
         self._context = session.context
@@ -110,10 +110,10 @@ class Routines:
 
     # --- functions and procedures
 
-    def _program(self, call: RoutineCall, trigger: TriggerDesc | None = None) -> Program:
-        def make(st: Statement) -> Program:
+    def _program(self, call: RoutineCall, trigger: TriggerDesc | None = None) -> CompiledRoutine:
+        def make(st: BindContext) -> CompiledRoutine:
             function = _function(st, call.function_id)
-            return Program(function, bind_body(st, function, call, trigger), call.result)
+            return CompiledRoutine(function, bind_body(st, function, call, trigger), call.result)
 
         info = self._context.info
         return self.nesting.kept((call, trigger and trigger.id, info.search_path), make)
@@ -217,7 +217,7 @@ class Routines:
         )
         with located_in(node.body):
             body = self.nesting.kept(None, lambda st: bind_body(st, function, RoutineCall(0, (), VOID)))
-        self._run(Activation(self.nesting, Program(function, body, VOID), may_commit=may_commit))
+        self._run(Activation(self.nesting, CompiledRoutine(function, body, VOID), may_commit=may_commit))
 
     # --- triggers
 
@@ -243,7 +243,7 @@ class Routines:
     def holds(self, firing: Firing) -> bool:
         """A trigger's WHEN."""
 
-        def make(st: Statement) -> Callable[[Any, Sequence[Any], Any], bool]:
+        def make(st: BindContext) -> Callable[[Any, Sequence[Any], Any], bool]:
             st.info = replace(st.info, search_path=("public",))
             st.demands.kept_uses = ()
             condition = bind_when(st, firing.table, parse_located(firing.trigger.when or ""))
@@ -254,14 +254,16 @@ class Routines:
         return test((*new, *old), (), self._context.env)
 
 
-def _function(st: Statement, function_id: int) -> FunctionDesc:
+def _function(st: BindContext, function_id: int) -> FunctionDesc:
     found = st.catalog.by_id(function_id)
     if not isinstance(found, FunctionDesc):
         raise sql_error("42883", f"function with OID {function_id} does not exist")
     return found
 
 
-def _of_trigger(st: Statement, trigger: TriggerDesc, table: TableDesc) -> tuple[RoutineCall, tuple[Any, ...]]:
+def _of_trigger(
+    st: BindContext, trigger: TriggerDesc, table: TableDesc
+) -> tuple[RoutineCall, tuple[Any, ...]]:
     """Its call, and the variables from TG_RELID on."""
     schema = st.catalog.by_id(table.schema_id)
     arguments = with_bounds(list(trigger.arguments), (0,)) if trigger.arguments else None

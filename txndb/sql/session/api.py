@@ -79,7 +79,7 @@ class CopyOut(Protocol):
         """Batches of lines, one for each row (in CSV with the breaks it quotes); `tag` is right after the last."""
 
 
-class Rest(Protocol):
+class RowStream(Protocol):
     """The rows of a long answer after the first ones."""
 
     tag: str
@@ -104,7 +104,7 @@ class Result(msgspec.Struct):
     rows: list[tuple[Any, ...]] = []
     suspended: bool = False
     copy: CopyIn | CopyOut | None = None
-    rest: Rest | None = None
+    rest: RowStream | None = None
     """More rows, for a caller that takes them in pieces; the tag is then the rest's."""
     binary: bool = False
     """The rows are a BINARY cursor's."""

@@ -1,4 +1,4 @@
-"""One session as the others see it (`others.Watched`)."""
+"""One session as the others see it (`others.RegisteredSession`)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 QUERY_CHARS: Final = 1023
 
 
-class Presence:
+class BackendStatus:
     """From a session's beginning to its end."""
 
     def __init__(self, transactions: Transactions, guard: Guard) -> None:

@@ -20,11 +20,11 @@ from txndb.errors import (
 from txndb.ids import Timestamp
 from txndb.sql.catalog.acl.historical import with_rights_of
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
-from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, touched
 from txndb.sql.executor.deferred import Deferred
-from txndb.sql.session.advisory.table import Tenure, Within
-from txndb.sql.session.notifications import Wishes
+from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
+from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
 
@@ -167,12 +167,12 @@ class Block:
         self.start_settings = dict(settings) if settings is not None else {}
         self.txn: Txn | None = None
         self.snapshot: Snapshot | None = None
-        self.wishes: Wishes | None = None
+        self.wishes: PendingNotifies | None = None
         """What it asked for by LISTEN and NOTIFY."""
         self.locks: EndsWithTransaction | None = None
         """Advisory locks that it has taken until its end."""
         self.releasing: Awaitable[Any] | None = None
-        self.tenure: Tenure | None = None
+        self.tenure: SessionLease | None = None
         """Within which its session holds advisory locks."""
         self.uses_sequences = False
         """Whether it has called nextval() or setval(). Their counters are not read at its snapshot."""
@@ -263,7 +263,7 @@ class Block:
         """The same at once, where nothing has to be waited for or carried over."""
         return self.catalog if self.lease is not None and self.lease.catalog is self.base else None
 
-    async def catalog_for(self, *uses: Use) -> Catalog:
+    async def catalog_for(self, *uses: LookupKey) -> Catalog:
         """The same, to look these up; what is looked up besides is noted."""
         while True:
             catalog = await self.current_catalog()
@@ -311,7 +311,7 @@ class Block:
         self.catalog = self.catalog.rebased(before, catalog)
         self.plans.clear()
 
-    def may_use(self, uses: frozenset[Use]) -> bool:
+    def may_use(self, uses: frozenset[LookupKey]) -> bool:
         """Whether what uses these may run as it was planned; then they are used from here on (D9)."""
         lease = self.lease
         if lease is not None and (uses not in lease.planned or lease.catalog is not self.base):
@@ -320,7 +320,7 @@ class Block:
             lease.planned[uses] = lease.catalog
         return True
 
-    def use(self, uses: frozenset[Use]) -> None:
+    def use(self, uses: frozenset[LookupKey]) -> None:
         """A plan that uses these is about to run, or could not be made. Raises `CatalogOutdatedError` if it has to be
         made anew first: after `renew`."""
         if not self.may_use(uses):
@@ -400,7 +400,7 @@ class Block:
         try:
             if self.txn is not None:
                 if self.lease is not None:
-                    within = self.lease if self.tenure is None else Within(self.lease, self.tenure)
+                    within = self.lease if self.tenure is None else CommitDeadline(self.lease, self.tenure)
                     self.txn.commit_within(within)
                 if self.own_ddl and self.lease is not None:
                     assert self.base is not None and self.catalog is not None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.verifiers import Verifier
 from txndb.sql.catalog.readset import SHARED_OBJECTS
 from txndb.sql.session.block import reading
@@ -41,6 +41,6 @@ async def find_login(services: SqlServices, name: str) -> Login | None:
         role.superuser,
         until_us,
         until_us is not None and until_us < services.wall_us(),
-        frozenset(one.name for one in Authority(catalog, 0, role.id).memberships.values()),
+        frozenset(one.name for one in AclChecker(catalog, 0, role.id).memberships.values()),
         role.connection_limit,
     )

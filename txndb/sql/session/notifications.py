@@ -4,7 +4,7 @@
 |---|---|---|
 | `Notifications` | node | who listens to what; `broadcast` carries on what is sent here |
 | `Inbox` | session | its channels, and what has come for it |
-| `Wishes` | transaction | what LISTEN, UNLISTEN and NOTIFY asked for in it |
+| `PendingNotifies` | transaction | what LISTEN, UNLISTEN and NOTIFY asked for in it |
 
 Invariants:
 1. Wishes come true when their transaction has committed, in the order in which they were made: whoever is told of a
@@ -129,12 +129,12 @@ class Inbox:
         if wish[0] != "unlisten":
             self._notifications.must_reach_all(wish[0].upper())
         if block is None:
-            own = Wishes(self)
+            own = PendingNotifies(self)
             own.add(wish)
             own.grant()
             return
         if block.wishes is None:
-            block.wishes = Wishes(self)
+            block.wishes = PendingNotifies(self)
         block.wishes.add(wish)
 
     def notify(self, channel: str, payload: str) -> None:
@@ -173,7 +173,7 @@ Wish = tuple[Literal["listen", "unlisten", "notify"], str, str]
 """What is asked for, the channel ("" for all), the text."""
 
 
-class Wishes:
+class PendingNotifies:
     """One transaction's."""
 
     __slots__ = ("_inbox", "_made", "_sent")
@@ -209,7 +209,7 @@ class Wishes:
 class HasWishes(Protocol):
     """A transaction."""
 
-    wishes: Wishes | None
+    wishes: PendingNotifies | None
 
 
 def _notify(context: CatalogContext, channel: str | None, payload: str | None) -> str:

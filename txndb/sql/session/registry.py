@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 from txndb.errors import TxndbError, sql_error
 from txndb.sql.bridge import wait
-from txndb.sql.catalog.activity import SessionState, Survey
+from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.catalog.descriptors import SIGNAL_BACKEND_ID
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 from txndb.sql.types.core import BOOL, INT4, INT8
@@ -17,7 +17,7 @@ from txndb.sql.types.core import BOOL, INT4, INT8
 LOOK_AGAIN_S: Final = 0.05
 
 
-class Watched(Protocol):
+class RegisteredSession(Protocol):
     """A session, to the others."""
 
     @property
@@ -44,7 +44,7 @@ class Watched(Protocol):
 class Peers(Protocol):
     """The rest of the cluster."""
 
-    async def survey(self) -> Survey:
+    async def survey(self) -> ClusterActivity:
         """Of all nodes that answer, this one too."""
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
@@ -55,17 +55,17 @@ class Sessions:
     """One node's."""
 
     def __init__(self) -> None:
-        self.here: dict[Watched, None] = {}
+        self.here: dict[RegisteredSession, None] = {}
         self.peers: Peers | None = None
-        self._waiting: dict[Watched, tuple[bytes, int]] = {}
+        self._waiting: dict[RegisteredSession, tuple[bytes, int]] = {}
 
     def states(self) -> list[SessionState]:
         """Of those on this node."""
         return [one.state() for one in self.here]
 
-    async def survey(self) -> Survey:
+    async def survey(self) -> ClusterActivity:
         """Of all."""
-        return Survey(self.states()) if self.peers is None else await self.peers.survey()
+        return ClusterActivity(self.states()) if self.peers is None else await self.peers.survey()
 
     def signal_here(self, process_id: int, *, terminate: bool) -> bool:
         """Signal a session of this node; whether there is one."""
@@ -124,7 +124,7 @@ async def _may_signal(context: CatalogContext, process_id: int) -> bool:
     may = context.info.authority(context.catalog)
     if may.superuser:
         return True
-    survey: Survey = await context.info.sessions.survey()
+    survey: ClusterActivity = await context.info.sessions.survey()
     owners = [one.role_id for one in survey.sessions if one.process_id == process_id]
     for role_id in owners:
         if may.of(role_id).superuser:
@@ -144,7 +144,7 @@ async def _has_ended(sessions: Sessions, process_id: int, within_s: float) -> bo
 
 def _blocking_pids(context: CatalogContext, process_id: int) -> Any:
     async def find() -> list[int]:
-        survey: Survey = await context.info.sessions.survey()
+        survey: ClusterActivity = await context.info.sessions.survey()
         return survey.blocking().get(process_id, [])
 
     return wait(find())

@@ -26,7 +26,7 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement
-from txndb.sql.session.streaming import LongAnswer
+from txndb.sql.session.streaming import StreamingResult
 from txndb.sql.session.transactions import ATTEMPTS_MAX, Transactions
 
 
@@ -108,7 +108,7 @@ class QueryRunner:
         x = self._context.exec_context(block, catalog, ())
         x.params = found.parameters(self._values(found, source, params))
         if in_pieces and found.may_be_long:
-            answer = LongAnswer(block, found.stream(x, to_the_end=True), self._guard, self._transactions)
+            answer = StreamingResult(block, found.stream(x, to_the_end=True), self._guard, self._transactions)
             rest = answer if await answer.gather() else None
             rows = answer.first
             count = len(rows)

@@ -32,7 +32,7 @@ from txndb.txn.tracing import Span
 
 PROCESSES_MAX: Final = (1 << 20) - 1
 NODES_TOLD_APART: Final = 1 << 11
-PLANS_KEPT: Final = 1024
+PLANS_CACHED: Final = 1024
 PLANS_TEXT_MAX: Final = 2 * 1024 * 1024
 """Characters of the texts whose plans are kept: a plan of many parameters takes a hundred times its text."""
 PLAN_TEXT_LIGHT: Final = 1024
@@ -199,7 +199,7 @@ class SqlServices:
         self.settings = settings if settings is not None else {}
         """What session parameters are where the client does not say, as SET would keep them."""
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
-        self.plans = Cache(PLANS_KEPT, PLANS_TEXT_MAX)
+        self.plans = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
         """(text, catalogue version, …) -> Executable."""
         self.syntax = Cache(SYNTAX_KEPT)
         """text -> list of statements."""

@@ -6,7 +6,7 @@
 | `PreparedStatements`, `OpenQueries` | what has a name: statements; portals and cursors |
 | `Transactions` | the transaction that statements run in, what begins and ends with it |
 | `Guard` | the running statement, for a cancel or a timeout to end it |
-| `Presence` | what other sessions see of it |
+| `BackendStatus` | what other sessions see of it |
 | `Planner`, `QueryRunner` | nothing: they plan and run queries and data changes with the others |
 
 All other statements are utilities (`utilities`), which get the session itself.
@@ -28,7 +28,7 @@ from txndb.sql.bridge import interruptible
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
 from txndb.sql.session.api import ColumnInfo, Notice, Result
-from txndb.sql.session.backend_status import Presence
+from txndb.sql.session.backend_status import BackendStatus
 from txndb.sql.session.block import Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.guard import Guard
@@ -78,7 +78,7 @@ class Session:
         self.queries = OpenQueries()
         self.transactions = Transactions(context, self.queries)
         self.guard = Guard(self.transactions)
-        self.presence = Presence(self.transactions, self.guard)
+        self.presence = BackendStatus(self.transactions, self.guard)
         self.services.sessions.here[self.presence] = None
         context.info.sessions = self.services.sessions
         self.planner = Planner(context)

@@ -27,7 +27,7 @@ GATHERED_BYTES: Final = 4 * 1024 * 1024
 """Roughly what the rows read before the first one is sent take in memory."""
 
 
-class LongAnswer:
+class StreamingResult:
     """What is left of a query's rows after the first ones."""
 
     def __init__(

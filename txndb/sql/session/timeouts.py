@@ -78,7 +78,7 @@ class Waits:
         return left_s, SessionTimeoutError("25P04", "terminating connection due to transaction timeout")
 
 
-class Patience:
+class RetryDeadline:
     """For how long a statement is tried again in the server: for `lock_wait_us` from now on (0: no bound)."""
 
     def __init__(self, lock_wait_us: int) -> None:

@@ -24,7 +24,7 @@ from txndb.sql.executor.constraint_queue import settle_deferred
 from txndb.sql.session.block import WEAK_LEVELS, Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.portal_registry import OpenQueries
-from txndb.sql.session.timeouts import Patience
+from txndb.sql.session.timeouts import RetryDeadline
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 50
@@ -241,7 +241,7 @@ class Transactions:
         be interrupted (M7).
         """
         age: Age | None = None
-        patience = Patience(lock_wait_us)
+        patience = RetryDeadline(lock_wait_us)
         told = len(self.context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self.new_block(age=age)

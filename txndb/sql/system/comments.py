@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.names import by_oid
-from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
 from txndb.sql.system.dependencies import PG_PROC, PG_TYPE
@@ -97,7 +97,7 @@ def _by_oid(catalog: Catalog, database_id: int) -> dict[int, dict[int, str]]:
     key = ("pgcatalog comments", database_id)
     kept: Any = catalog.derived.get(key)
     if kept is None:
-        noted: set[Use] = set()
+        noted: set[LookupKey] = set()
         found: dict[int, dict[int, str]] = {}
         for (classoid, oid, number), text in _comments(catalog.noting(noted), database_id):
             if text and not number:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from txndb.sql.catalog.acl.checker import Authority, role_name
+from txndb.sql.catalog.acl.checker import AclChecker, role_name
 from txndb.sql.catalog.acl.lists import ALL, USAGE, WORDS, Owned, acl_of, merged
 from txndb.sql.catalog.descriptors import (
     PUBLIC,
@@ -135,7 +135,7 @@ def _subject(view: View, row: Row) -> Owned | None:
     return catalog.schema(row["schema_name"], here) if "schema_name" in row else None
 
 
-def _is_shown(view: View, may: Authority, row: Row) -> bool:
+def _is_shown(view: View, may: AclChecker, row: Row) -> bool:
     found = _subject(view, row)
     if found is None or may.owns(found) or may.rights(found):
         return True

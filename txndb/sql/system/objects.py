@@ -28,7 +28,7 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
-from txndb.sql.catalog.inheritance import check_givers, column_givers, index_above
+from txndb.sql.catalog.inheritance import check_givers, index_above, parents_with_column
 from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
 from txndb.sql.catalog.signatures import argument_oid
@@ -271,7 +271,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
                     "atthasdef": has_default,
                     "attislocal": column.local,
                     "attacl": acl_texts(view, column.acl or None),
-                    "attinhcount": len(column_givers(view.catalog, table, column.name)),
+                    "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
                     "attidentity": column.identity,
                     "attgenerated": "" if column.generated is None else "s",
                     "atthasmissing": column.missing is not None,
@@ -376,7 +376,7 @@ def pg_index(view: View) -> Iterator[Row]:
                 "indclass": [INVERTED_CLASSES[name][0] for name in index.classes]
                 or [OPERATOR_CLASS_BY_TYPE.get(t, 0) for t in types],
                 "indoption": [
-                    (3 if down else 0) ^ (2 if at in index.nulls_asked else 0)
+                    (3 if down else 0) ^ (2 if at in index.reversed_nulls else 0)
                     for at, down in enumerate(index.descending)
                 ],
             }
@@ -417,7 +417,7 @@ def _class(index: IndexDesc, at: int, sees_public: bool) -> str:
 
 def _nulls(index: IndexDesc, at: int) -> str:
     """Where a definition puts NULLs, if not at their usual end."""
-    if at not in index.nulls_asked:
+    if at not in index.reversed_nulls:
         return ""
     return " NULLS LAST" if index.descending[at] else " NULLS FIRST"
 

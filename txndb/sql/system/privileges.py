@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.errors import sql_error
-from txndb.sql.catalog.acl.checker import Authority
+from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import (
     ALL,
     EXECUTE,
@@ -46,7 +46,7 @@ def _role_id(context: CatalogContext, role: Any) -> int:
     return PUBLIC if found is None else found.id
 
 
-def _authority(context: CatalogContext, args: tuple[Any, ...], count: int) -> Authority:
+def _authority(context: CatalogContext, args: tuple[Any, ...], count: int) -> AclChecker:
     """Of the role before the `count` last arguments, if there is one."""
     if not all(isinstance(arg, int | str) for arg in args):
         raise sql_error("42883", "roles and objects are given by name or by oid")

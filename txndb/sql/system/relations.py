@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb.errors import InternalError
-from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo, VirtualColumn, VirtualTable
 from txndb.sql.types.core import SqlType, all_types, type_by_oid
@@ -125,7 +125,7 @@ def virtual_table(
         key = ("pgcatalog", relation.oid, info.database_id, relation.schema != "pg_catalog" and info.role_id)
         kept: Any = catalog.derived.get(key)
         if kept is None:
-            noted: set[Use] = set()
+            noted: set[LookupKey] = set()
             view = View(catalog.noting(noted), info, relations)
             kept = catalog.derived[key] = (constant() + [pack(row) for row in make(view)], frozenset(noted))
         made, uses = kept

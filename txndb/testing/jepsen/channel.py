@@ -13,7 +13,7 @@ from txndb.client.dial import TcpDialer
 from txndb.client.loading import loader
 from txndb.client.prepared import PreparedStatements
 from txndb.client.target import Target
-from txndb.client.tls_options import Protection
+from txndb.client.tls_options import TlsOptions
 from txndb.client.values import BYTEA_OID, adapt
 from txndb.client.wire import Wire
 from txndb.pgwire import frontend
@@ -59,7 +59,7 @@ class OwnChannel:
             ((host, port),),
             database=database,
             connect_timeout_s=CONNECT_TIMEOUT_S,
-            protection=Protection.of(tls or {}),
+            protection=TlsOptions.of(tls or {}),
         )
         return cls(await TcpDialer(target).open({}, Suspending()), rng.random() < 0.5)
 

@@ -52,7 +52,7 @@ def as_in(catalog: Catalog, database_id: int, found: T) -> T:
     return found
 
 
-class Authority:
+class AclChecker:
     """By one catalogue. `role_id` PUBLIC: what everybody may."""
 
     def __init__(self, catalog: Catalog, database_id: int, role_id: int) -> None:
@@ -63,9 +63,9 @@ class Authority:
             catalog.for_powers(role_id), "superuser", False
         )
 
-    def of(self, role_id: int) -> Authority:
+    def of(self, role_id: int) -> AclChecker:
         """That of another role."""
-        return self if role_id == self.role_id else Authority(self.catalog, self.database_id, role_id)
+        return self if role_id == self.role_id else AclChecker(self.catalog, self.database_id, role_id)
 
     # --- roles
 

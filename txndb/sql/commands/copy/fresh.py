@@ -12,7 +12,7 @@ from txndb.sql.ddl.backfill import IndexWriter, NewEntries
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.dml import Insert
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.writer import has_aftermath, unique_violation
+from txndb.sql.executor.writer import has_after_checks, unique_violation
 from txndb.sql.session.block import Block
 from txndb.txn.api import KV, Txn
 
@@ -44,7 +44,7 @@ async def fresh_table(block: Block, insert: Insert) -> FreshTable | None:
     kv, txn, table = block.services.kv, block.txn, insert.codec.table
     if txn is None or block.base is None or block.savepoints or kv.version_in_use < 3:
         return None
-    if table.strategy or has_aftermath(table):  # a partitioned table's rows go to others
+    if table.strategy or has_after_checks(table):  # a partitioned table's rows go to others
         return None
     known = block.base.by_id(table.id)
     if isinstance(known, TableDesc) and not set(known.index_ids).isdisjoint(table.index_ids):
@@ -52,7 +52,7 @@ async def fresh_table(block: Block, insert: Insert) -> FreshTable | None:
     for index in table.index_ids:
         start = index_prefix(*index)
         end = prefix_end(start)
-        if not txn.may_digest(start, end):  # it has written there
+        if not txn.can_push_down(start, end):  # it has written there
             return None
         if [batch async for batch in txn.glance().scan(start, end, limit=1)]:
             return None

@@ -147,7 +147,10 @@ class CopyFrom:
         table = found.operator.codec.table
         self.found = found
         self.settles_last = (
-            table.id in table.referenced_by or bool(table.strategy) or table.referenced_above or found.calls
+            table.id in table.referenced_by
+            or bool(table.strategy)
+            or table.ancestor_is_referenced
+            or found.calls
         )
         """A row may refer to a later one, and AFTER triggers see them all."""
         self.count = 0

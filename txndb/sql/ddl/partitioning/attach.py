@@ -13,13 +13,13 @@ from txndb.sql.catalog.inheritance import (
     ancestors_of,
     check_givers,
     children_of,
-    column_givers,
     family_of,
     handed_checks,
     members_of,
+    parents_with_column,
     table_of,
 )
-from txndb.sql.catalog.partition_bounds import Division
+from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
@@ -91,7 +91,7 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
         columns=tuple(replace(column, local=column.hidden) for column in child.columns),
         checks=tuple(replace(check, local=check.name not in handed_checks(parent)) for check in child.checks),
     )
-    division = Division(parent, [*children_of(c.catalog, parent), child])
+    division = PartitionBounds(parent, [*children_of(c.catalog, parent), child])
     c.apply([child, replace(parent, child_ids=division.in_order())])
     for tested in dict.fromkeys(filter(None, (child.id, division.default))):
         for member in members_of(c.catalog, table_of(c.catalog, tested)):
@@ -122,9 +122,9 @@ def without_parent(catalog: Catalog, child: TableDesc, parent_id: int) -> TableD
     return replace(
         child,
         bound=None,
-        referenced_above=False,
+        ancestor_is_referenced=False,
         columns=tuple(
-            replace(one, local=one.local or not column_givers(catalog, child, one.name))
+            replace(one, local=one.local or not parents_with_column(catalog, child, one.name))
             for one in child.columns
         ),
         checks=tuple(

@@ -12,9 +12,9 @@ from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
     check_givers,
-    column_givers,
     family_of,
     handed_checks,
+    parents_with_column,
     shown_columns,
     table_of,
 )
@@ -39,7 +39,7 @@ Perform = Callable[[DdlContext, TableDesc, ast.AlterAction], Awaitable[None]]
 """Does an action to one table."""
 
 
-class Descent:
+class AlterRecursion:
     """Of one statement."""
 
     def __init__(self, c: DdlContext, perform: Perform, *, only: bool) -> None:
@@ -84,13 +84,13 @@ class Descent:
             case ast.AddColumn():
                 await self._add_column(table, action)
             case ast.DropColumn(name=name) | ast.DropConstraint(name=name):
-                givers = column_givers if isinstance(action, ast.DropColumn) else check_givers
+                givers = parents_with_column if isinstance(action, ast.DropColumn) else check_givers
                 if givers(self._c.catalog, table, name):
                     raise _inherited(table, name)
                 await self._drop(table, action)
             case ast.SetType(column=name) | ast.RenameColumn(old=name) | ast.DropExpression(column=name):
                 column_of(table, name)
-                self._must_own(table, name, column_givers)
+                self._must_own(table, name, parents_with_column)
                 for one in family_of(self._c.catalog, table) if isinstance(action, ast.SetType) else ():
                     _refuse_key_column(one, name)
                 await self._everywhere(table, action)
@@ -206,7 +206,7 @@ class Descent:
                 column = shown_columns(child).get(name)
                 if column and self._only:
                     self._c.apply([with_column(child, replace(column, local=True))])
-                elif column and not column.local and not column_givers(self._c.catalog, child, name):
+                elif column and not column.local and not parents_with_column(self._c.catalog, child, name):
                     await self._drop(child, ast.DropColumn(name, cascade=action.cascade))
 
 

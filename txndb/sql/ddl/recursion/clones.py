@@ -21,7 +21,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import constraint_name, constraint_names
 from txndb.sql.ddl.foreign_keys import test_rows, without
 from txndb.sql.ddl.partitioning.keys import key_columns
-from txndb.sql.ddl.recursion.indexes import hand_indexes, take_in_indexes
+from txndb.sql.ddl.recursion.indexes import clone_indexes, take_in_indexes
 from txndb.sql.ddl.triggers import with_trigger
 from txndb.sql.parse import ast
 
@@ -38,15 +38,15 @@ async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *,
         take_in_indexes(c, parent, only=only and parent.name == cast(ast.AlterTable, node).table.name)
         for child in children_of(c.catalog, parent):
             new = child.id not in getattr(old.get(parent.id, parent), "child_ids", ())
-            await hand_indexes(c, again(c, parent), again(c, child), new=new, cascade=cascade)
+            await clone_indexes(c, again(c, parent), again(c, child), new=new, cascade=cascade)
     for parent in _partitioned(c, before):
         for child in children_of(c.catalog, parent):
             await _hand_foreign_keys(c, parent, again(c, child))
             await _hand_triggers(c, parent, again(c, child))
     for parent in _partitioned(c, before):
-        referenced = bool(parent.referenced_by) or parent.referenced_above
+        referenced = bool(parent.referenced_by) or parent.ancestor_is_referenced
         for child in children_of(c.catalog, parent):
-            _put(c, replace(child, referenced_above=referenced))
+            _put(c, replace(child, ancestor_is_referenced=referenced))
     for table in _changed(c, before):
         _must_suit_family(table)
 
@@ -84,7 +84,7 @@ def _must_suit_family(table: TableDesc) -> None:
 
 
 def _must_keep_copies(parent: TableDesc, was: TableDesc, now: TableDesc) -> None:
-    originals = {one.lasting_id if isinstance(one, IndexDesc) else one.id for one in _parts(parent)}
+    originals = {one.stable_id if isinstance(one, IndexDesc) else one.id for one in _parts(parent)}
     copies = {one.parent_id: one for one in _parts(now)}
     for one in _parts(was):
         if not one.parent_id or one.parent_id not in originals:

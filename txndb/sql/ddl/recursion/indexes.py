@@ -31,7 +31,7 @@ def _with_index(table: TableDesc, index: IndexDesc) -> TableDesc:
 def take_in_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
     """The new ones of a partitioned table. With ONLY they wait for their parts."""
     for index in table.named_indexes:
-        if index.lasting_id:
+        if index.stable_id:
             continue
         if index.operators:
             raise FeatureNotSupportedError("exclusion constraints on partitioned tables are not supported")
@@ -40,7 +40,7 @@ def take_in_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
             raise FeatureNotSupportedError(
                 "unique constraint on partitioned table must include all partitioning columns"
             )
-        table = _with_index(table, replace(index, lasting_id=index.id, valid=not (only and table.child_ids)))
+        table = _with_index(table, replace(index, stable_id=index.id, valid=not (only and table.child_ids)))
         c.apply([table])
 
 
@@ -55,7 +55,7 @@ def _definition(table: TableDesc, index: IndexDesc) -> ast.CreateIndex:
         ast.IndexElement(
             _held(table, position),
             down,
-            None if at not in index.nulls_asked else "LAST" if down else "FIRST",
+            None if at not in index.reversed_nulls else "LAST" if down else "FIRST",
             index.classes[at] if index.classes else "",
         )
         for at, (position, down) in enumerate(zip(index.columns, index.descending, strict=True))
@@ -95,7 +95,7 @@ async def _make_part(c: DdlContext, child: TableDesc, parent: TableDesc, whole: 
     return again(c, child).primary if primary else again(c, child).indexes[-1]
 
 
-async def hand_indexes(
+async def clone_indexes(
     c: DdlContext, parent: TableDesc, child: TableDesc, *, new: bool, cascade: bool
 ) -> None:
     """A partition's parts follow its parent's indexes. A `new` one gets those that wait for their parts too."""
@@ -117,11 +117,11 @@ async def hand_indexes(
             free = (one for one in child.named_indexes if one.valid and not one.parent_id)
             found = next((one for one in free if _may_be_part(child, one, parent, whole)), None)
             part = found or await _make_part(c, child, parent, whole)
-            c.apply([_with_index(again(c, child), replace(part, parent_id=whole.lasting_id))])
+            c.apply([_with_index(again(c, child), replace(part, parent_id=whole.stable_id))])
 
 
 def _part_of(child: TableDesc, whole: IndexDesc) -> IndexDesc | None:
-    return next((one for one in child.named_indexes if one.parent_id == whole.lasting_id), None)
+    return next((one for one in child.named_indexes if one.parent_id == whole.stable_id), None)
 
 
 def _index(c: DdlContext, name: ast.Name) -> tuple[TableDesc, IndexDesc]:
@@ -143,7 +143,7 @@ def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
         raise sql_error("55000", message, detail="Each partition has one part, and each part one parent.")
     if not _may_be_part(child, part, parent, whole):
         raise sql_error("42P17", message, detail="Their definitions differ.")
-    c.apply([_with_index(child, replace(part, parent_id=whole.lasting_id))])
+    c.apply([_with_index(child, replace(part, parent_id=whole.stable_id))])
     _validate(c, parent, whole)
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import Hold, Partitions, Ref
+from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import SpanScan, digests
 from txndb.sql.executor.operators.sort import Reversed
@@ -167,7 +167,7 @@ STATE_BYTES: Final = 50
 """What a group and the state of an aggregate take in memory, roughly."""
 
 
-async def _parts(hold: Hold, refs: list[Ref]) -> AsyncIterator[Rows]:
+async def _parts(hold: MemoryAccount, refs: list[Ref]) -> AsyncIterator[Rows]:
     """Rows that were put aside."""
     for ref in refs:
         rows: Rows = await hold.read(ref)
@@ -199,7 +199,7 @@ class HashAggregate(Operator):
             yield self._rows({(): ((), [s.start() for s in self.specs])})
 
     async def _groups(
-        self, x: ExecContext, hold: Hold, batches: AsyncIterator[Rows], level: int
+        self, x: ExecContext, hold: MemoryAccount, batches: AsyncIterator[Rows], level: int
     ) -> AsyncIterator[Rows]:
         """The groups of some rows. Once the budget is used up, rows of new groups are put aside, divided by key, and
         have their turn when the groups at hand are finished."""
@@ -316,7 +316,7 @@ class HashAggregate(Operator):
         ]
 
 
-class DigestedAggregate(Operator):
+class FinalAggregate(Operator):
     """Groups of a table's rows that leaseholders make, page by page; here they are combined. Where they may not,
     `whole` does it all."""
 

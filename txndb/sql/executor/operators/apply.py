@@ -9,7 +9,7 @@ from typing import Any, Final
 from txndb.errors import SqlError, sql_error
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import Hold
+from txndb.sql.executor.memory import MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
 from txndb.sql.plan.expr import Failure, MemberSet
@@ -31,7 +31,7 @@ class KeyedRows:
         self.after = RUNS_BY_INDEX if indexed else RUNS_WITHOUT_INDEX
         """Outer rows up to which the subquery runs for each."""
 
-    async def read(self, x: ExecContext, hold: Hold, table: dict[Any, Any]) -> bool:
+    async def read(self, x: ExecContext, hold: MemoryAccount, table: dict[Any, Any]) -> bool:
         """Replace what `table` holds by the values of all keys, unless it did so before; False if they are too many."""
         if self in table:
             return True
@@ -127,7 +127,7 @@ class Apply(Operator):
                     yield out
 
     async def _by_key(
-        self, keyed: KeyedRows, x: ExecContext, hold: Hold, batch: Rows, memo: dict[Any, Any]
+        self, keyed: KeyedRows, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
     ) -> Rows | None:
         """None where it has to go row by row."""
         try:
@@ -140,7 +140,7 @@ class Apply(Operator):
             return None
 
     async def _each(
-        self, x: ExecContext, hold: Hold, batch: Rows, memo: dict[Any, Any]
+        self, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
     ) -> AsyncIterator[Rows]:
         """Row by row. The results of a correlated subquery are forgotten when they exceed the budget."""
         lateral = self.kind.startswith("lateral")

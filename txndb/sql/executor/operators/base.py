@@ -104,7 +104,7 @@ class Filter(Operator):
                 yield kept
 
 
-class Gate(Operator):
+class OneTimeFilter(Operator):
     """All rows or none: the condition is of no row."""
 
     __slots__ = ("input", "open")

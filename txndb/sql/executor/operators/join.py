@@ -7,7 +7,7 @@ from typing import Any
 
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import Hold, Partitions, Ref, RowStore
+from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref, RowStore
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.sort import IN_TURN, merged, written
 from txndb.sql.executor.sizes import rows_bytes
@@ -156,7 +156,7 @@ class HashJoin(Operator):
             await x.give_way(PAUSE_ROWS)
 
     async def _in_parts(
-        self, x: ExecContext, hold: Hold, right: Rows, stream: AsyncIterator[Rows]
+        self, x: ExecContext, hold: MemoryAccount, right: Rows, stream: AsyncIterator[Rows]
     ) -> AsyncIterator[Rows]:
         """More right rows than the budget allows: both sides are divided by key, and joined part by part. What comes
         of it is put back into the left's order."""
@@ -190,7 +190,7 @@ class HashJoin(Operator):
             yield rows
 
     async def _part(
-        self, x: ExecContext, hold: Hold, lefts: list[Ref], rights: list[Ref], count: int
+        self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], count: int
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
         """The joined rows of one part, each with the number of its left row; those of the right alone come last."""
         given: list[Any] = []

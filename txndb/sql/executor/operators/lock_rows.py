@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
 from txndb.errors import InternalError
-from txndb.sql.binder.inheritance import is_stand_in
+from txndb.sql.binder.inheritance import is_append_rel
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -52,18 +52,18 @@ class Target:
         return claims
 
     def _table_of(self, row: Row) -> TableDesc:
-        return table_of(self.catalog, row[self.slots[0]]) if is_stand_in(self.table) else self.table
+        return table_of(self.catalog, row[self.slots[0]]) if is_append_rel(self.table) else self.table
 
     def keys(self, rows: Rows) -> list[bytes]:
         """The rows' keys."""
         catalog = self.catalog
-        if is_stand_in(self.table):
+        if is_append_rel(self.table):
             return [table_codec(catalog, self._table_of(row)).key_of(row[self.slots[1]]) for row in rows]
         key_of = table_codec(catalog, self.table).primary_key_of_values
         return [key_of([row[slot] for slot in self.slots]) for row in rows]
 
 
-class Claims(Operator):
+class LockRows(Operator):
     """Rows that this transaction has locked."""
 
     __slots__ = ("input", "targets", "wanted")

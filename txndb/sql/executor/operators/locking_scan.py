@@ -52,7 +52,7 @@ def referenced_ties(catalog: Catalog, table: TableDesc) -> TiesOf | None:
             keys += [(codec.index_codec(one), tuple) for one in indexes if one != table.primary.id]
         else:
             keys += [(codec.index_codec(one), reshaper(table, above)) for one in indexes]
-        if not above.referenced_above:
+        if not above.ancestor_is_referenced:
             break
         (above,) = parents_of(catalog, above)
     decode = table_codec(catalog, table).decode
@@ -111,7 +111,7 @@ class _LockingView:
         self._locking = locking
         self._below = below
         self._txn = txn
-        self.may_digest = below.may_digest
+        self.can_push_down = below.can_push_down
 
     @contextmanager
     def _wait_policy(self) -> Iterator[None]:

@@ -22,7 +22,7 @@ from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.operators.locking_scan import ScanLocking
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.plan.expr import Bound, Const, Param
+from txndb.sql.plan.expr import Const, Expr, Param
 from txndb.sql.plan.physical import Bounds
 from txndb.sql.types.ordering import elements
 from txndb.txn.api import Lock
@@ -256,8 +256,8 @@ class SpanScan(Operator):
     def digestible(self, x: ExecContext) -> list[Span] | None:
         """The spans, if leaseholders may answer digests of them."""
         spans = self.bounds.spans((), x.params, x.env)
-        may_digest = x.view.may_digest
-        return spans if all([may_digest(start, end) for start, end in spans]) else None
+        can_push_down = x.view.can_push_down
+        return spans if all([can_push_down(start, end) for start, end in spans]) else None
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         if self.pages is not None and (spans := self.digestible(x)) is not None:
@@ -344,7 +344,7 @@ class VirtualScan(Operator):
 
     __slots__ = ("asked", "by_oid", "fetch", "of_cluster", "of_sequences", "rows")
 
-    def __init__(self, table: VirtualTable, asked: Bound | None, *, by_oid: bool) -> None:
+    def __init__(self, table: VirtualTable, asked: Expr | None, *, by_oid: bool) -> None:
         self.rows = table.rows
         self.fetch = table.fetch
         self.of_cluster = table.of_cluster

@@ -8,7 +8,7 @@ from typing import Any
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import Hold, Partitions, Ref, RowStore
+from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref, RowStore
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.sort import IN_TURN, merged, written
 
@@ -61,7 +61,7 @@ class SetOperation(Operator):
             counts[key] = int(not count)  # Its duplicates get the opposite answer.
         return remains
 
-    async def _divide(self, x: ExecContext, hold: Hold, store: RowStore) -> list[list[Ref]]:
+    async def _divide(self, x: ExecContext, hold: MemoryAccount, store: RowStore) -> list[list[Ref]]:
         """Move the rows into parts, each row with its position and its key."""
         parts = Partitions(hold)
         turn = 0
@@ -75,7 +75,7 @@ class SetOperation(Operator):
         return parts.refs
 
     async def _part(
-        self, x: ExecContext, hold: Hold, lefts: list[Ref], rights: list[Ref]
+        self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref]
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
         """The rows of one part that remain, with their positions."""
         counts = Counter[Any]()

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import PART_ROWS, Hold, Ref
+from txndb.sql.executor.memory import PART_ROWS, MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import rows_bytes
 
@@ -165,7 +165,7 @@ class Run:
     __slots__ = ("at", "hold", "keys", "refs", "rows")
 
     def __init__(
-        self, keys: Keys, rows: Rows, hold: Hold | None = None, refs: list[Ref] | None = None
+        self, keys: Keys, rows: Rows, hold: MemoryAccount | None = None, refs: list[Ref] | None = None
     ) -> None:
         self.keys = keys
         self.rows = rows
@@ -227,7 +227,7 @@ async def _equal(runs: list[Run], border: Any, order: Order) -> AsyncIterator[tu
             await asyncio.sleep(0)
 
 
-async def written(pieces: AsyncIterator[tuple[Keys, Rows]], hold: Hold) -> Run:
+async def written(pieces: AsyncIterator[tuple[Keys, Rows]], hold: MemoryAccount) -> Run:
     """Sorted pieces as a run in the scratch file."""
     refs: list[Ref] = []
     async for keys, rows in pieces:
@@ -272,7 +272,7 @@ class Held:
         async for places in in_order(self.order, self.keys, range(len(rows))):
             yield [[values[i] for i in places] for values in self.keys], [rows[i] for i in places]
 
-    async def written(self, hold: Hold) -> Run:
+    async def written(self, hold: MemoryAccount) -> Run:
         """All in order in the scratch file, and gone from here."""
         run = await written(self.pieces(), hold)
         await self.let_go()
@@ -336,7 +336,7 @@ class Sort(Operator):
                 if len(held.rows) > FREED_AT_ONCE:
                     await held.let_go()
 
-    async def _read(self, x: ExecContext, held: Held, hold: Hold, count: int | None) -> list[Run]:
+    async def _read(self, x: ExecContext, held: Held, hold: MemoryAccount, count: int | None) -> list[Run]:
         """All rows: into memory, or into runs in the scratch file, which are given."""
         few = count if count is not None and count <= SHARE_ROWS else None
         files: list[Run] = []

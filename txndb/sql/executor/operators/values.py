@@ -10,7 +10,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from txndb.sql.bridge import yield_point
-from txndb.sql.plan.expr import OUTER_PARAM, Bound, Const, Param
+from txndb.sql.plan.expr import OUTER_PARAM, Const, Expr, Param
 
 PICKED_CELLS_MIN: Final = 32
 
@@ -19,7 +19,7 @@ Make = Callable[[Any, Sequence[Any], Any], Rows]
 """`(_, parameters, env) -> rows`."""
 
 
-def plain_rows(rows: Sequence[Sequence[Bound]], param_count: int) -> Make | None:
+def plain_rows(rows: Sequence[Sequence[Expr]], param_count: int) -> Make | None:
     """A function of rows whose cells are all parameters or constants; None for others, and for short lists."""
     width = len(rows[0]) if rows else 0
     if width * len(rows) < PICKED_CELLS_MIN:

@@ -8,7 +8,7 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.dml import DmlResult, Insert
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.partitioning.routing import Member, Members, with_assigned
+from txndb.sql.executor.partitioning.routing import Member, TupleRouter, with_assigned
 from txndb.sql.executor.writer import in_turns
 from txndb.sql.plan.physical import DeletePlan, InsertPlan, UpdatePlan
 
@@ -17,7 +17,7 @@ class FamilyInsert(Insert):
     """INSERT and COPY into a partitioned table."""
 
     def __init__(self, builder: Builder, plan: InsertPlan) -> None:
-        self.members = Members(builder, plan)
+        self.members = TupleRouter(builder, plan)
         super().__init__(builder, InsertPlan(table=self.members.table, source=plan.source, layout={}))
 
     async def insert(self, rows: Rows, x: ExecContext) -> DmlResult:
@@ -47,7 +47,7 @@ class FamilyChange:
     """DELETE, and UPDATE of other columns than those of partition keys."""
 
     def __init__(self, builder: Builder, plan: UpdatePlan | DeletePlan) -> None:
-        self.members = Members(builder, plan)
+        self.members = TupleRouter(builder, plan)
         self.input = builder.root(plan.input, keys_of=self.members.keys)
         self._assigned = dict(plan.assignments) if isinstance(plan, UpdatePlan) else {}
         self._make = with_assigned(builder.gen(plan.input), self._assigned.items(), self.members.width)

@@ -18,8 +18,8 @@ from txndb.sql.executor.dml import Insert, Returning
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.rowbyrow import ChangedTable, ChangePlan
 from txndb.sql.executor.writer import in_turns
-from txndb.sql.plan.expr import Bound
-from txndb.sql.plan.logical import Level
+from txndb.sql.plan.expr import Expr
+from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.plan.physical import PARTITION_CHECK, DeletePlan, InsertPlan
 from txndb.sql.types import format_text
 
@@ -54,7 +54,7 @@ class Member:
         return self._outside is None or not self._outside([row], x.params, x.env)
 
 
-class Members:
+class TupleRouter:
     """Those of one plan."""
 
     def __init__(self, builder: Builder, plan: ChangePlan) -> None:
@@ -117,7 +117,7 @@ class Members:
         return groups, None
 
 
-def _no_partition(level: Level, key: Row, x: ExecContext) -> SqlError:
+def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
     table, pairs = level.table, zip(level.division.types, key, strict=True)
     names = ", ".join(part.expression for part in table.partition_key)
     values = ", ".join(
@@ -129,7 +129,7 @@ def _no_partition(level: Level, key: Row, x: ExecContext) -> SqlError:
     ).showing(table, [column.position for column in table.columns if not column.hidden])
 
 
-def with_assigned(gen: Codegen, values: Iterable[tuple[int, Bound]], width: int) -> Batch:
+def with_assigned(gen: Codegen, values: Iterable[tuple[int, Expr]], width: int) -> Batch:
     """What makes wide rows with these values."""
     given = dict(values)
     cells = [gen.value(given[p]) if p in given else f"r[{p}]" for p in range(width)]

@@ -20,9 +20,9 @@ from txndb.sql.executor.context import Changed, ExecContext
 from txndb.sql.executor.dml import DmlResult, affected_twice
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.partitioning.batches import FamilyInsert
-from txndb.sql.executor.partitioning.routing import Member, Members, with_assigned
+from txndb.sql.executor.partitioning.routing import Member, TupleRouter, with_assigned
 from txndb.sql.executor.rowbyrow import EVENTS, ROW_WORK, Changing, RowActions, as_action, lock_new_keys
-from txndb.sql.executor.statement_snapshot import Frozen
+from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writer import txn_of
 from txndb.sql.plan.expr import Const
@@ -35,13 +35,13 @@ class _Run:
 
     def __init__(
         self,
-        members: Members,
+        members: TupleRouter,
         x: ExecContext,
         events: Sequence[str],
         assigned: Collection[int],
-        since: Frozen | None = None,
+        since: StatementSnapshot | None = None,
     ) -> None:
-        since = since or cast(Frozen, x.view)  # see `Executable.enter`
+        since = since or cast(StatementSnapshot, x.view)  # see `Executable.enter`
         self.members, self.x, self._since, self._assigned = members, x, since, assigned
         self._triggers = {event: Triggers(x, members.table, event, assigned, rows=False) for event in events}
         self._parts: dict[Member, Changing] = {}
@@ -121,7 +121,7 @@ class _Run:
     def _note(self, old: Row, new: Row | None) -> None:
         """For foreign keys to the table that is named, or above it."""
         table = self.members.table
-        if table.strategy and (table.referenced_by or table.referenced_above):
+        if table.strategy and (table.referenced_by or table.ancestor_is_referenced):
             (self._gone if new is None else self._rekeyed).old.append(old)
             if new is not None:
                 self._rekeyed.new.append(new)
@@ -198,7 +198,7 @@ class FamilyChangeSingly:
     """UPDATE, DELETE and MERGE."""
 
     def __init__(self, builder: Builder, plan: UpdatePlan | DeletePlan) -> None:
-        self.members = Members(builder, plan)
+        self.members = TupleRouter(builder, plan)
         self._actions = RowActions(builder, plan)
         self.input = builder.root(plan.input, keys_of=None if self._actions.merges else self.members.keys)
 

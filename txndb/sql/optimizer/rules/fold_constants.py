@@ -12,7 +12,7 @@ import msgspec
 
 from txndb.errors import TxndbError
 from txndb.sql.bridge import yield_point
-from txndb.sql.plan.expr import And, Bound, Call, Col, Const, InList, Not, Or, Param, walk
+from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, Not, Or, Param, walk
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, transform_up
 from txndb.sql.types.core import BOOL
 
@@ -20,7 +20,7 @@ IN_LIST_TERMS_MIN: Final = 32
 """Shorter disjunctions are cheap as they are, and keep the form that partial indexes are matched by."""
 
 
-def fold(expr: Bound) -> Bound:
+def fold(expr: Expr) -> Expr:
     """One expression, bottom-up."""
     yield_point()
     children = expr.children()
@@ -51,7 +51,7 @@ def _is_null(call: Call) -> bool:
     )
 
 
-def _evaluate(call: Call) -> Bound:
+def _evaluate(call: Call) -> Expr:
     values = [a.value for a in call.args if isinstance(a, Const)]
     if call.strict and any(v is None for v in values):
         return Const(call.type, None)
@@ -65,7 +65,7 @@ def _as_in_list(expr: Or) -> InList | None:
     if len(expr.args) < IN_LIST_TERMS_MIN:
         return None
     column: Col | None = None
-    items: list[Bound] = []
+    items: list[Expr] = []
     for term in expr.args:
         match term:
             # This template is Python's own equality, which a set of the values has too.
@@ -80,8 +80,8 @@ def _as_in_list(expr: Or) -> InList | None:
     return InList(BOOL, column, tuple(items))
 
 
-def _connect(expr: And | Or, neutral: bool) -> Bound:
-    kept: list[Bound] = []
+def _connect(expr: And | Or, neutral: bool) -> Expr:
+    kept: list[Expr] = []
     for arg in expr.args:
         if isinstance(arg, Const) and arg.value is not None:
             if bool(arg.value) is neutral:

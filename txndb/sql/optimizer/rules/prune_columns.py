@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from txndb.sql.plan.expr import Bound, columns_of, is_volatile
+from txndb.sql.plan.expr import Expr, columns_of, is_volatile
 from txndb.sql.plan.logical import (
     Aggregation,
     Apply,
@@ -34,7 +34,7 @@ def prune_columns(plan: Logical) -> Logical:
     return _prune(plan, {c.id for c in plan.columns})
 
 
-def _used(exprs: Iterable[Bound]) -> set[int]:
+def _used(exprs: Iterable[Expr]) -> set[int]:
     return {i for e in exprs for i in columns_of(e)}
 
 

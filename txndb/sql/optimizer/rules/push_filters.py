@@ -13,7 +13,7 @@ from collections.abc import Callable
 import msgspec
 
 from txndb.sql.optimizer.leakproof import computed_bound, is_leakproof
-from txndb.sql.plan.expr import Bound, Call, Col, Const, Param, columns_of, conjuncts, is_volatile, transform
+from txndb.sql.plan.expr import Call, Col, Const, Expr, Param, columns_of, conjuncts, is_volatile, transform
 from txndb.sql.plan.logical import (
     Aggregation,
     Apply,
@@ -43,7 +43,7 @@ def _without_barrier(node: Logical) -> Logical:
     return msgspec.structs.replace(node.input, guarded=True) if isinstance(node.input, Scan) else node.input
 
 
-def _barrier(node: Barrier, conditions: list[Bound]) -> Logical:
+def _barrier(node: Barrier, conditions: list[Expr]) -> Logical:
     first, down, stay = [], [], []
     for condition in conditions:
         if not columns_of(condition) and not is_volatile(condition):
@@ -67,21 +67,21 @@ def _visit(node: Logical) -> Logical:
     return node
 
 
-def _filter(node: Logical, conditions: list[Bound]) -> Logical:
+def _filter(node: Logical, conditions: list[Expr]) -> Logical:
     conditions = [c for c in conditions if not (isinstance(c, Const) and c.value is True)]
     return Filter(node.columns, node, tuple(conditions)) if conditions else node
 
 
-def _split(conditions: list[Bound], test: Callable[[Bound], bool]) -> tuple[list[Bound], list[Bound]]:
+def _split(conditions: list[Expr], test: Callable[[Expr], bool]) -> tuple[list[Expr], list[Expr]]:
     """Return the conditions that pass the test, and the others."""
-    passed: list[Bound] = []
-    others: list[Bound] = []
+    passed: list[Expr] = []
+    others: list[Expr] = []
     for condition in conditions:
         (passed if test(condition) else others).append(condition)
     return passed, others
 
 
-def push(node: Logical, conditions: list[Bound]) -> Logical:
+def push(node: Logical, conditions: list[Expr]) -> Logical:
     """The operator with the conditions applied as deep as possible."""
     if not conditions:
         return node
@@ -111,12 +111,12 @@ def push(node: Logical, conditions: list[Bound]) -> Logical:
     return _filter(node, conditions)
 
 
-def conjuncts_of(node: Filter) -> list[Bound]:
+def conjuncts_of(node: Filter) -> list[Expr]:
     """A filter's conditions, flattened."""
     return [part for condition in node.conditions for part in conjuncts(condition)]
 
 
-def _project(node: Project, conditions: list[Bound]) -> Logical:
+def _project(node: Project, conditions: list[Expr]) -> Logical:
     made = {c.id: e for c, e in zip(node.columns, node.exprs, strict=True)}
     down, stay = [], []
     for condition in conditions:
@@ -128,7 +128,7 @@ def _project(node: Project, conditions: list[Bound]) -> Logical:
     return _filter(node.with_inputs((push(node.input, down),)), stay)
 
 
-def _apply(node: Apply, conditions: list[Bound]) -> Logical:
+def _apply(node: Apply, conditions: list[Expr]) -> Logical:
     below = {c.id for c in node.input.columns}
     down, stay = _split(conditions, lambda c: columns_of(c).keys() <= below and not is_volatile(c))
     if node.param is not None and not is_volatile_plan(node.subplan):
@@ -144,13 +144,13 @@ def _apply(node: Apply, conditions: list[Bound]) -> Logical:
     return _filter(node.with_inputs((push(node.input, down), node.subplan)), stay)
 
 
-def _compares(condition: Bound, made: Col, below: set[int]) -> bool:
+def _compares(condition: Expr, made: Col, below: set[int]) -> bool:
     """Whether a condition is of the subquery's value and columns of the input."""
     used = columns_of(condition).keys()
     return made.id in used and len(used) > 1 and used <= {made.id, *below} and not is_volatile(condition)
 
 
-def _aggregation(node: Aggregation, conditions: list[Bound]) -> Logical:
+def _aggregation(node: Aggregation, conditions: list[Expr]) -> Logical:
     keys = {c.id: e for c, e in zip(node.columns, node.keys, strict=False)}
     down, stay = [], []
     for condition in conditions:
@@ -162,21 +162,21 @@ def _aggregation(node: Aggregation, conditions: list[Bound]) -> Logical:
     return _filter(node.with_inputs((push(node.input, down),)), stay)
 
 
-def _window(node: Window, conditions: list[Bound]) -> Logical:
+def _window(node: Window, conditions: list[Expr]) -> Logical:
     """Whole partitions may go early."""
     keys = {key.id for key in node.calls[0].partition if isinstance(key, Col)}
     down, stay = _split(conditions, lambda c: set() < columns_of(c).keys() <= keys and not is_volatile(c))
     return _filter(node.with_inputs((push(node.input, down),)), stay)
 
 
-def _join(node: Join, above: list[Bound]) -> Logical:
+def _join(node: Join, above: list[Expr]) -> Logical:
     """Conditions from above and the join's own, each to where it may go."""
     left_ids = {c.id for c in node.left.columns}
     right_ids = {c.id for c in node.right.columns}
-    to_left: list[Bound] = []
-    to_right: list[Bound] = []
-    own: list[Bound] = []
-    stay: list[Bound] = []
+    to_left: list[Expr] = []
+    to_right: list[Expr] = []
+    own: list[Expr] = []
+    stay: list[Expr] = []
     for condition in above:
         used = columns_of(condition).keys()
         if is_volatile(condition):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.sql.plan.expr import And, Bound, Call, Col, IsTest, columns_of, conjuncts
+from txndb.sql.plan.expr import And, Call, Col, Expr, IsTest, columns_of, conjuncts
 from txndb.sql.plan.logical import Filter, Join, Logical, transform_up
 
 
@@ -27,7 +27,7 @@ def _simplify(node: Logical) -> Logical:
     return node
 
 
-def _rejects_null(condition: Bound, ids: frozenset[int]) -> bool:
+def _rejects_null(condition: Expr, ids: frozenset[int]) -> bool:
     """Whether it cannot be TRUE when all of the columns `ids` are NULL."""
     match condition:
         case And():
@@ -39,7 +39,7 @@ def _rejects_null(condition: Bound, ids: frozenset[int]) -> bool:
     return False
 
 
-def _null_with(expr: Bound, ids: frozenset[int]) -> bool:
+def _null_with(expr: Expr, ids: frozenset[int]) -> bool:
     if isinstance(expr, Col):
         return expr.id in ids
     if isinstance(expr, Call) and expr.strict and (expr.operator or expr.cast):

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from txndb.errors import LockTimeoutError, SessionTimeoutError, SqlError, sql_error
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.session.advisory.table import Holder, LockTable, SessionHost, SessionId, Tenure
+from txndb.sql.session.advisory.table import Holder, LockTable, SessionHost, SessionId, SessionLease
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 
 LOOK_AGAIN_S: Final = 1.0
@@ -76,7 +76,7 @@ class AdvisoryLocks:
         """How often each (name, shared) was taken until it is given back."""
         self._transaction: dict[tuple[bytes, bool], None] = {}
         """The locks that the transaction holds, in the order in which it first took them."""
-        self.tenure: Tenure | None = None
+        self.tenure: SessionLease | None = None
         """Under which it holds locks."""
         self._me: SessionId | None = None
         self._numbers: dict[tuple[bytes, bool], int] = {}

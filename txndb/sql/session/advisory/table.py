@@ -12,7 +12,7 @@ when its tenure is over, or when it has begun another one.
 Invariants:
 1. A lock is exclusive, or shared by several: entries of a tenure that is over count for nothing.
 2. A tenure that somebody has found over stays so, whatever the clock of its node says, and whoever held a lock under it
-   commits nothing above its end (`Tenure` is a `Validity`).
+   commits nothing above its end (`SessionLease` is a `Validity`).
 3. Giving back takes out the taking that it is for, however late it comes.
 4. A lock without holders goes to the session that has waited longest. Others never wait for a session in the queue
    that could not take the lock at once, so the queue causes no deadlock.
@@ -110,7 +110,7 @@ def session_key(session: SessionId) -> bytes:
     return WAITS + b"".join(part.to_bytes(8, "big") for part in session)
 
 
-class Tenure:
+class SessionLease:
     """A stretch of time in which this node's sessions hold what they hold; a `Validity` for their commits."""
 
     __slots__ = ("not_after", "not_before", "number")
@@ -121,12 +121,12 @@ class Tenure:
         self.not_after = end
 
 
-class Within:
+class CommitDeadline:
     """The bounds of a commit: those of its catalogue lease, and of the locks its session holds."""
 
     __slots__ = ("_lease", "_tenure")
 
-    def __init__(self, lease: Validity, tenure: Tenure) -> None:
+    def __init__(self, lease: Validity, tenure: SessionLease) -> None:
         self._lease = lease
         self._tenure = tenure
 
@@ -151,7 +151,7 @@ class LockTable:
         self._host = host
         self._wall_us = wall_us
         self._tell = tell
-        self._tenure: Tenure | None = None
+        self._tenure: SessionLease | None = None
         self._beginning = asyncio.Lock()
         self._users = 0
         """Sessions that hold locks, or are about to."""
@@ -162,14 +162,14 @@ class LockTable:
 
     # --- tenures
 
-    def is_over(self, tenure: Tenure) -> bool:
+    def is_over(self, tenure: SessionLease) -> bool:
         """Whether others may hold by now what was held under it."""
         return self._left_us(tenure) <= 0
 
-    def _left_us(self, tenure: Tenure) -> int:
+    def _left_us(self, tenure: SessionLease) -> int:
         return physical_us(tenure.not_after) - self._wall_us()
 
-    async def join(self) -> Tenure:
+    async def join(self) -> SessionLease:
         """The node's tenure, for one more session; `leave` must follow."""
         self._users += 1
         try:
@@ -187,11 +187,11 @@ class LockTable:
         """A session holds none any more."""
         self._users -= 1
 
-    async def _renewed(self, tenure: Tenure | None) -> Tenure:
+    async def _renewed(self, tenure: SessionLease | None) -> SessionLease:
         """`tenure` with a later end, or a new one where it is None or over."""
         key = TENURES + self._host.node.to_bytes(4, "big")
 
-        async def renew(txn: Txn) -> Tenure:
+        async def renew(txn: Txn) -> SessionLease:
             (data,) = await txn.get([key], Lock.EXCLUSIVE)
             found = None if data is None else _decode_tenure(data)
             end = make_timestamp(physical_us(txn.start) + TENURE_US)
@@ -204,7 +204,7 @@ class LockTable:
             number = 1 if found is None else found.number + 1
             txn.put(key, _encode(TenureRow(number, end)))
             await txn.commit()
-            return Tenure(number, end)
+            return SessionLease(number, end)
 
         return await run(self._kv, renew)
 

@@ -11,10 +11,10 @@ from functools import partial
 from typing import Any, Final
 
 from txndb.errors import PLAN_CHANGED, RetryError, TxndbError, sql_error
-from txndb.sql.binder.scope import Statement
+from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.leases import CatalogOutdatedError
-from txndb.sql.catalog.readset import Use
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.catalog_lookups import scans_of_one
@@ -186,12 +186,12 @@ class Planner:
 
     def _plan(
         self, catalog: Catalog, source: Source, block: Block, *, to_run: bool = True
-    ) -> tuple[Plan, frozenset[Use]]:
+    ) -> tuple[Plan, frozenset[LookupKey]]:
         """The plan, and what was looked up for it."""
         context = self._context
-        uses: set[Use] = set()
+        uses: set[LookupKey] = set()
         self._functions.catalog = noting = catalog.noting(uses)
-        statement = Statement(
+        statement = BindContext(
             noting, context.info, self._services.virtual, list(source.param_types), context.env
         )
         statement.absent_params = source.absent_params

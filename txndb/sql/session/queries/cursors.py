@@ -250,7 +250,7 @@ async def close(cursors: dict[str, Cursor], name: str) -> None:
     await found.close()
 
 
-async def settle_all(cursors: dict[str, Cursor]) -> None:
+async def materialize_all(cursors: dict[str, Cursor]) -> None:
     """Before a transaction writes."""
     for cursor in cursors.values():
         if not cursor.broken and not cursor.kept:

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import TypeVar
 
 from txndb.sql.session.block import Block
-from txndb.sql.session.queries.cursors import Cursor, settle_all
-from txndb.sql.session.queries.portals import Portal, settle_in
+from txndb.sql.session.queries.cursors import Cursor, materialize_all
+from txndb.sql.session.queries.portals import Portal, materialize_in
 
 Q = TypeVar("Q", Portal, Cursor)
 
@@ -59,8 +59,8 @@ class OpenQueries:
 
     async def settle(self, block: Block) -> None:
         """Before `block` writes: what is half read in it goes on to show it as it was."""
-        await settle_all(self.cursors)
-        await settle_in(self.portals.values(), block)
+        await materialize_all(self.cursors)
+        await materialize_in(self.portals.values(), block)
 
     def keep_released(self, depth: int) -> None:
         """RELEASE: what began after the savepoint is the outer level's."""

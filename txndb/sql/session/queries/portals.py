@@ -166,7 +166,7 @@ async def _failing(error: SqlError) -> AsyncIterator[list[Any]]:
     raise error
 
 
-async def settle_in(portals: Iterable[Portal], block: Block) -> None:
+async def materialize_in(portals: Iterable[Portal], block: Block) -> None:
     """Before `block` writes."""
     for portal in portals:
         if portal.block is block:
