@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from typing import Any, TypeVar
 
-from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.node import Node
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
@@ -21,6 +20,7 @@ from txndb.sim.machine.process import NodeBrain, node_parts
 from txndb.sim.nemesis import both
 from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
+from txndb.versions import BINARY_VERSION
 
 T = TypeVar("T")
 LEASE_US = 4_000_000

@@ -246,7 +246,7 @@ def test_d9_ddl_of_members_on_both_sides_of_a_version_raise(
     """One member asks back whole leases while another ends them for what it changes."""
     reader = world.connect(3)
     for turn in range(6):
-        monkeypatch.setattr(catalogleases, "USES_SINCE", 2 + turn % 2)
+        monkeypatch.setattr(catalogleases, "Since.CATALOG_READ_SETS", 2 + turn % 2)
         world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
         writers = [world.connect(number) for number in (1, 2, 3)]
         for writer in writers:

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 import txndb
-from txndb.cluster.identity import BINARY_VERSION
 from txndb.errors import StoreError
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
+from txndb.versions import BINARY_VERSION
 
 RELEASES = {1: "10eb2f9", 3: "981752a"}
 """The commit of each released cluster version."""

@@ -10,8 +10,8 @@ becomes final. A DDL transaction ends the leases for what it changes as the last
 3. It commits above every returned `used_ts` and every expiry not returned.
 
 The holders then take a lease of the new version, and carry over whoever uses nothing that has changed. While the
-cluster's version in use is below `USES_SINCE`, a DDL asks back whole leases instead (`Revoke`): step 2 and 3 with
-everybody who uses the catalogue at all.
+cluster's version in use is below `Since.CATALOG_READ_SETS`, a DDL asks back whole leases instead (`Revoke`): step 2 and
+3 with everybody who uses the catalogue at all.
 
 Invariants (`validate` looks at 1, 3, 7 and 8):
 1. A lease is usable only once its acquisition is known to be committed, and not for what it was ended for, or if its
@@ -63,6 +63,7 @@ from txndb.txn.api import Lock, ReadView, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
 from txndb.txn.recovery import gather
 from txndb.txn.run import run
+from txndb.versions import Since
 
 LEASES: Final = CLUSTER + b"lease\0"
 ASK_AGAIN_US: Final = 300_000
@@ -71,8 +72,6 @@ USERS_POLL_S: Final = 0.002
 NUMBER_MAX: Final = 1 << 62
 WAITED_FOR_USERS: Final = "It waited for older transactions that use the catalogue as it is."
 CHANGED: Final = "the catalogue changed under it"
-USES_SINCE: Final = 2
-"""The cluster's version from which on DDL says what it changes (D9); before, it asks back whole leases."""
 ASK_FIRST_US: Final = 10_000
 CHECK_TURNS: Final = 50
 """So often a waiting DDL asks whether it still has its locks: each time costs a request to every range it locked."""
@@ -739,7 +738,7 @@ class NodeLeases:
         """D2, the last step before a DDL's commit: nobody uses what it changes at or above its timestamp."""
         if not isinstance(txn, Transaction):
             raise InternalError("only a transaction of this node can revoke")
-        uses = lease.changes if self._node.version.in_use >= USES_SINCE else None
+        uses = lease.changes if self._node.version.in_use >= Since.CATALOG_READ_SETS else None
         since_us = self._node.body.time.monotonic_us()
         self._revoking[txn.age] = None
         try:

@@ -17,6 +17,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.stale import settled_ts
 from txndb.txn.routing import raise_refused
+from txndb.versions import Since
 
 PAST_US: Final = 2_000_000
 """What is younger is hardly closed anywhere."""
@@ -89,7 +90,7 @@ class NearbyReads:
     def _remind(self, here: RangeDescriptor) -> None:
         node, now_us = self._node, self._node.body.time.monotonic_us()
         due = now_us - self._reminded_us.get(here.range_id, -REMIND_US) >= REMIND_US
-        if due and len(here.replicas) > 1 and node.version_in_use >= 3:
+        if due and len(here.replicas) > 1 and node.version_in_use >= Since.FOLLOWER_READS:
             self._reminded_us[here.range_id] = now_us
             node.spawn(self._ask_to_close(here.start), "closing")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final
 
 import msgspec
 
@@ -12,9 +11,7 @@ from txndb.encoding.keys import store_key
 from txndb.errors import CorruptionError, StoreError
 from txndb.ids import NodeId
 from txndb.storage.engine import Engine, WriteBatch
-
-BINARY_VERSION: Final = 4
-"""The newest cluster version that this program understands: raised with each change of what members write or send."""
+from txndb.versions import BINARY_VERSION
 
 IDENTITY_KEY = store_key(b"identity")
 MEMBERS_KEY = store_key(b"members")

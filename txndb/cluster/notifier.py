@@ -19,7 +19,8 @@ import msgspec
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Notified, NotifyAgain
 from txndb.ids import NodeId
-from txndb.sql.session.notifications import SPOKEN_SINCE, Notification, Notifications
+from txndb.sql.session.notifications import Notification, Notifications
+from txndb.versions import Since
 
 KEPT_MAX: Final = 10_000
 KEPT_BYTES: Final = 16 * 1024 * 1024
@@ -43,7 +44,7 @@ class Notifier:
         """The number from which on each was asked to repeat, until it does or some time has passed."""
 
     def _send(self, database_id: int, sent: list[Notification]) -> None:
-        if self._node.identity.version < SPOKEN_SINCE:
+        if self._node.identity.version < Since.NOTIFY:
             return
         for start in range(0, len(sent), MESSAGE_TEXTS):
             self._number += 1
@@ -71,7 +72,7 @@ class Notifier:
     def on_peer_up(self, peer: NodeId) -> None:
         """A connection came up: the peer may have missed the last ones."""
         self._asked.pop(peer, None)
-        if self._node.identity.version >= SPOKEN_SINCE:
+        if self._node.identity.version >= Since.NOTIFY:
             self._node.send(peer, Notified(self._node.incarnation, self._number))
 
     def on_notified(self, sender: NodeId, item: Notified) -> None:

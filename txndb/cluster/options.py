@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.policy import Policy
 from txndb.limits import (
     APPEND_BYTES_MAX,
@@ -25,6 +24,7 @@ from txndb.limits import (
     NodeLimits,
 )
 from txndb.ranges.replica import Replica
+from txndb.versions import BINARY_VERSION
 
 
 class RaftOptions(msgspec.Struct, frozen=True):

@@ -30,6 +30,7 @@ from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, enco
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.txn.routing import decode_descriptor
+from txndb.versions import Since
 
 LEAP: Final = 1_000_000
 SEQUENCES_LEFT_OUT: Final = 16
@@ -59,7 +60,7 @@ class QuorumRecovery:
         identity = load_identity(engine)
         if identity is None:
             raise StoreError("the directory holds no node's data")
-        if identity.version < 3:
+        if identity.version < Since.PLACEMENT:
             raise StoreError("recovery needs cluster version 3", hint="Restore a backup into a new cluster.")
         self._policy = stored_policy(engine) or Policy()
         others = {*(member.node for member in load_members(engine)), *self._policy.stages} - {identity.node}

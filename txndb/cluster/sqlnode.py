@@ -33,6 +33,7 @@ from txndb.sql.system import system_schemas
 from txndb.txn.api import Lock, ProgramCompiler, Txn
 from txndb.txn.run import run
 from txndb.txn.tracing import Span
+from txndb.versions import Since
 
 CHANCE_BITS = 53
 GARBAGE_CHUNKS_MAX = 200
@@ -144,7 +145,7 @@ class SqlNode:
     async def on_emptied(self, table_id: int, index_id: int) -> None:
         """The ranges of what was dropped may be merged away, and a dropped table's zone goes."""
         node, start = self._node, index_prefix(table_id, index_id)
-        if node.version_in_use < 3:
+        if node.version_in_use < Since.PLACEMENT:
             return
         ranges = await self.ranges(start, prefix_end(start))
         await self.control.loosen([one.start for one in ranges if one.start >= start])

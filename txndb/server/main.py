@@ -187,9 +187,9 @@ class NodeProcess:
         self._pg = self._node = self._http = self._transport = self._body = self._data = None
 
     async def _open_node(self, body: RealEnvironment) -> Node:
-        from txndb.cluster.identity import BINARY_VERSION
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions
+        from txndb.versions import BINARY_VERSION
 
         config = self.config
         options = NodeOptions(

@@ -15,7 +15,6 @@ from typing import Final
 
 import msgspec
 
-from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Settings
 from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US
@@ -24,6 +23,7 @@ from txndb.sim.machine.clocks import ClockOptions
 from txndb.sim.machine.iosim import IoOptions
 from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.seeds import derive
+from txndb.versions import BINARY_VERSION
 
 CATEGORIES: Final = ("crash", "net", "disk", "clock")
 DATABASE: Final = "database"

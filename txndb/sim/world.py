@@ -52,7 +52,7 @@ from txndb.sim.trace import Trace
 from txndb.sim.versions import version_ahead
 from txndb.sim.watchers.placement import misplaced
 from txndb.sim.watchers.promises import Promises
-from txndb.sql.executor.sequence_cache import LEASES_VERSION
+from txndb.versions import Since
 from txndb.workloads import MAKERS, Workload
 from txndb.workloads.verdicts import judge
 
@@ -315,7 +315,7 @@ class World:
         await self._until(lambda: not self._unrest(), QUIESCE_US, self._unrest)
         self._compare_logs()
         # Before cluster version 4, setval() does not reach the blocks of other nodes.
-        recalls = options.workload != "restarts" or options.first_version >= LEASES_VERSION
+        recalls = options.workload != "restarts" or options.first_version >= Since.SEQUENCE_LEASES
         problems += judge(self.workload, self.history, real_time=options.real_time_holds and recalls)
         if problems:
             raise ViolationError("; ".join(problems[:3]))

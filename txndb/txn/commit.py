@@ -22,6 +22,7 @@ from txndb.txn import recovery
 from txndb.txn.gateway import Attempt, Gateway, must_be_bounded
 from txndb.txn.recovery import gather
 from txndb.txn.routing import Sending, raise_refusal
+from txndb.versions import Since
 
 BACKGROUND_TIMEOUT_US = 600_000_000
 
@@ -242,7 +243,7 @@ class Commit:
             groups = await self._txn.by_range(todo, self._deadline_us)
             if staged is None:
                 many = any(len(next(self._parts(keys))) < len(keys) for _, keys in groups)
-                staged = many and self._gateway.version_in_use >= 2
+                staged = many and self._gateway.version_in_use >= Since.STAGED_COMMITS
             moved: list[Sequence[bytes]] = await gather(
                 [self._prepare_parts(d, keys, candidate, bounds, staged) for d, keys in groups]
             )

@@ -49,6 +49,7 @@ from txndb.txn.recovery import gather
 from txndb.txn.refilter import may_be_the_programs, refiltered
 from txndb.txn.routing import Sender
 from txndb.txn.unlocking import Locks, pop_after, spans_to_release
+from txndb.versions import Since
 
 ENDING_S: Final = 0.2
 """A transaction that looks for free rows waits so long at most for the locks of those that have ended."""
@@ -57,10 +58,6 @@ TOGETHER_US: Final = 20_000
 queue behind it, so that moment may never come."""
 FOREVER = Timestamp((1 << 63) - 1)
 BACKGROUND_TIMEOUT_US = 600_000_000
-DIGESTS_VERSION = 2
-"""The cluster's version from which on leaseholders answer a page of rows by a digest."""
-WAIT_POLICY_VERSION: Final = 4
-"""The cluster's version from which on leaseholders know wait policies, and release spans at a savepoint."""
 
 Read = Callable[[bytes, api.SnapshotGet | api.SnapshotScan, int], Awaitable[api.Response]]
 """As `Sender.send`."""
@@ -75,7 +72,7 @@ class Reads:
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         """Whether a program that digests may run there."""
-        return self._gateway.version_in_use >= DIGESTS_VERSION
+        return self._gateway.version_in_use >= Since.PUSHDOWN
 
     def _refiltered(
         self, error: TxndbError, pages: AsyncIterator[list[KeyValue]], program: bytes, limit: int
@@ -362,7 +359,7 @@ class Transaction(Reads):
 
     async def loosen(self, mark: LockMark) -> None:
         """Keys locked EXCLUSIVE since the mark stay SHARED. A patient transaction releases all it has locked since."""
-        if self._gateway.version_in_use < 3:
+        if self._gateway.version_in_use < Since.LOCK_DOWNGRADES:
             return
         undone = {
             EXCLUSIVE: pop_after(self._exclusive, mark.exclusive),
@@ -371,7 +368,7 @@ class Transaction(Reads):
         keys = [one for locks in undone.values() for one in locks if isinstance(one, bytes)]
         try:
             await self._loosen([(key, None) for key in dict.fromkeys(keys) if key not in self._exclusive], 0)
-            if self.patient and self._gateway.version_in_use >= WAIT_POLICY_VERSION:
+            if self.patient and self._gateway.version_in_use >= Since.WAIT_POLICIES:
                 for mode, kept in ((EXCLUSIVE, self._exclusive), (SHARED, self._shared)):
                     await self._loosen(spans_to_release(undone[mode], kept), mode)
         except BaseException:
@@ -405,7 +402,7 @@ class Transaction(Reads):
     def without_waiting(self) -> Iterator[None]:
         """NOWAIT. Earlier cluster versions only know a very short wait, in which a younger holder is wounded."""
         before = self._wait_policy, self.lock_wait_us
-        if self._gateway.version_in_use >= WAIT_POLICY_VERSION:
+        if self._gateway.version_in_use >= Since.WAIT_POLICIES:
             self._wait_policy = api.NOWAIT
         else:
             self.lock_wait_us = 1
@@ -489,7 +486,7 @@ class Transaction(Reads):
         client was told so, and its locks are not to be taken for somebody's."""
         if ending := self._gateway.finishing():
             await asyncio.wait(ending, timeout=ENDING_S)
-        if self._gateway.version_in_use < WAIT_POLICY_VERSION:
+        if self._gateway.version_in_use < Since.WAIT_POLICIES:
             lock = Lock.EXCLUSIVE
         elif lock is Lock.KEY_SHARE:
             if self.patient:
@@ -535,9 +532,9 @@ class Transaction(Reads):
         self._must_live()
         version = self._gateway.version_in_use
         asked, wait_us, policy = mode, self.lock_wait_us, api.BLOCK
-        if version >= WAIT_POLICY_VERSION:
+        if version >= Since.WAIT_POLICIES:
             policy = api.SKIP_LOCKED
-        elif version == 3:
+        elif version >= Since.SKIP_LOCKED:
             asked = FREE_ONLY
         else:
             wait_us = 1
@@ -627,9 +624,9 @@ class Transaction(Reads):
 
     async def own(self, start: bytes, end: bytes) -> bool:
         """Prepare to write in a span with `ingest`. Members of version 2 want all of it locked."""
-        if self._gateway.version_in_use == 2:
+        if self._gateway.version_in_use == Since.INGEST:
             await self.lock_span(start, end)
-        return self._gateway.version_in_use >= 2
+        return self._gateway.version_in_use >= Since.INGEST
 
     async def lock_span(self, start: bytes, end: bytes) -> None:
         """Lock a span exclusively, range by range."""
@@ -653,7 +650,11 @@ class Transaction(Reads):
         """Write at once what nobody else can see. It commits above that (T5)."""
         self._must_live()
         must_be_bounded(self._gateway)
-        at = self._gateway.clock.now() if self._gateway.version_in_use >= 3 else Timestamp(0)
+        at = (
+            self._gateway.clock.now()
+            if self._gateway.version_in_use >= Since.UNLOCKED_INGEST
+            else Timestamp(0)
+        )
         deadline_us = self._sender.deadline_us()
         todo: list[api.Write] = list(writes)
         while todo:
@@ -746,7 +747,7 @@ class Transaction(Reads):
                 await asyncio.sleep(0)
 
     def _may_pass(self) -> bool:
-        if self._is_replay or self.patient or self._gateway.version_in_use < 3:
+        if self._is_replay or self.patient or self._gateway.version_in_use < Since.OPTIMISTIC_SCANS:
             return False
         return len(self.passed) < optimistic_scan.PAGES_MAX
 

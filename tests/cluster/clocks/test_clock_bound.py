@@ -29,6 +29,7 @@ from txndb.sim.machine.process import NodeBrain
 from txndb.sim.seeds import derive
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
+from txndb.versions import BINARY_VERSION
 
 
 class AutoClock(SimClock):

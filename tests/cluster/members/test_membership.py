@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from tests.cluster.leaseworld import LeaseWorld
-from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.members.membership import decode_join_response, encode_join
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
 from txndb.cluster.wire.messages import JoinRequest
@@ -16,6 +15,7 @@ from txndb.errors import OutcomeUnknownError, StoreError, UnavailableError
 from txndb.ids import NodeId
 from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.process import NodeBrain
+from txndb.versions import BINARY_VERSION
 
 
 def test_a_node_that_comes_back_elsewhere_is_known_before_its_row_is_written() -> None:

@@ -31,6 +31,7 @@ from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import DecisionRecord, Prepared
 from txndb.txn import recovery
+from txndb.versions import Since
 
 TICK_S = 0.05
 LIVENESS_S = 1.0
@@ -126,7 +127,11 @@ class BackgroundTasks:
         self._placement.look_at(leaders)
 
     def _close_timestamp(self, replica: Replica, leaseholder: Leaseholder) -> None:
-        if leaseholder.wants_closing() and self._node.version_in_use >= 3 and self._node.store.has_room:
+        if (
+            leaseholder.wants_closing()
+            and self._node.version_in_use >= Since.FOLLOWER_READS
+            and self._node.store.has_room
+        ):
             with suppress(UnavailableError):
                 leaseholder.close_timestamp()
             self._node.store.carry_out(replica)

@@ -27,6 +27,7 @@ from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, Verdict
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_holds
+from txndb.versions import Since
 
 PAUSE_S: Final = 0.05
 """Between two pieces."""
@@ -76,7 +77,7 @@ class Collector:
         """None where that cannot be done now."""
         try:
             async with asyncio.timeout(HOLDS_S):
-                return await read_holds(self._node) if self._node.version_in_use >= 3 else []
+                return await read_holds(self._node) if self._node.version_in_use >= Since.BACKUPS else []
         except (TxndbError, TimeoutError):
             return None
 

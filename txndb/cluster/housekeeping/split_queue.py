@@ -27,6 +27,7 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import RangeState
+from txndb.versions import Since
 
 STEP_PAIRS: Final = 4_096
 STEP_BYTES: Final = 1024 * 1024
@@ -63,7 +64,10 @@ class SplitQueue:
                 continue
             if state.unweighed_bytes >= 0:
                 due = due or self._may_split(replica)
-            elif len(state.descriptor.replicas) < REPLICATION_FACTOR and self._node.version_in_use < 3:
+            elif (
+                len(state.descriptor.replicas) < REPLICATION_FACTOR
+                and self._node.version_in_use < Since.PLACEMENT
+            ):
                 # Pairs first: a group of two lives with no loss at all. Range 1 last among equals: while it waits for a
                 # newcomer nobody else can join.
                 short.append((-len(state.descriptor.replicas), -replica.range_id, replica))
@@ -183,7 +187,7 @@ class SplitQueue:
                 return
         right_id = await self._new_range_id()
         while True:
-            request = api.SplitAt(cut, right_id, loose and node.version_in_use >= 3)
+            request = api.SplitAt(cut, right_id, loose and node.version_in_use >= Since.PLACEMENT)
             response = await node.sender.send(cut, request, deadline_us)
             if isinstance(response, api.Ok):
                 return

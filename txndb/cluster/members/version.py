@@ -27,10 +27,11 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from txndb.cluster.environment import Environment
-from txndb.cluster.identity import BINARY_VERSION, Identity
+from txndb.cluster.identity import Identity
 from txndb.cluster.wire.messages import Member
 from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.ids import NodeId
+from txndb.versions import BINARY_VERSION
 
 METHOD: Final = "cluster-version"
 CALL_TIMEOUT_US: Final = 3_000_000

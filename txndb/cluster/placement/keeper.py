@@ -22,6 +22,7 @@ from txndb.ids import NodeId
 from txndb.ranges.leaseholder import NEWEST
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
+from txndb.versions import Since
 
 ROW_KEY: Final = CLUSTER + b"policy"
 COPY_KEY: Final = store_key(b"policy")
@@ -99,7 +100,7 @@ class PolicyKeeper:
 
 def must_be_upgraded(node: NodeRole) -> None:
     """Members of earlier releases know nothing of all this."""
-    if node.version_in_use < 3:
+    if node.version_in_use < Since.PLACEMENT:
         raise sql_error(
             "55000", "this needs cluster version 3", hint="Finish the upgrade of all nodes first."
         )

@@ -22,6 +22,7 @@ from txndb.cluster.wire.messages import PolicyNews, Report
 from txndb.ids import NodeId
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
+from txndb.versions import Since
 
 
 class Placement:
@@ -47,7 +48,9 @@ class Placement:
 
     def _is_on(self) -> bool:
         node = self._node
-        return node.version_in_use >= 3 and any(member.node == node.node for member in node.all_members())
+        return node.version_in_use >= Since.PLACEMENT and any(
+            member.node == node.node for member in node.all_members()
+        )
 
     def on_news(self) -> None:
         """Something has changed that should not wait for the next second."""

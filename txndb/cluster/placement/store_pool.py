@@ -16,6 +16,7 @@ from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
 from txndb.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
+from txndb.versions import Since
 
 AWAY_US: Final = 3_500_000
 TURN_US_MAX: Final = 1_500_000
@@ -106,7 +107,7 @@ class StorePool:
 
     def is_live(self, member: NodeId) -> bool:
         """Whether it reports."""
-        reports = member in self.reports or self._node.version_in_use < 3
+        reports = member in self.reports or self._node.version_in_use < Since.PLACEMENT
         connected = reports and member in self._node.live_peers
         return member == self._node.node or (connected and self.silent_us(member) < AWAY_US)
 

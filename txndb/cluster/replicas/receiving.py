@@ -17,6 +17,7 @@ from txndb.cluster.replicas.snapshots import POSITION, IncomingSnapshot, Snapsho
 from txndb.cluster.replicas.store import Slot
 from txndb.cluster.wire.envelopes import Chain
 from txndb.storage.engine import WriteBatch
+from txndb.versions import Since
 
 GATHERED_BYTES_MAX = 1024 * 1024
 SYNC_CHUNKS: Final = 16
@@ -158,7 +159,11 @@ class SnapshotReceiver:
         may need its state at any moment."""
         state, incoming = arrival.slot.replica.state, arrival.incoming
         frozen = state is not None and state.freeze is not None and state.descriptor == incoming.descriptor
-        return incoming.size_bytes <= GATHERED_BYTES_MAX or frozen or self._node.version_in_use < 3
+        return (
+            incoming.size_bytes <= GATHERED_BYTES_MAX
+            or frozen
+            or self._node.version_in_use < Since.STREAMED_SNAPSHOTS
+        )
 
     def _give_up(self) -> bool:
         """Forget the snapshot, and delete its pieces if they have not become a state. False while that is open."""

@@ -15,6 +15,7 @@ from txndb.ids import RangeId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.state import RangeState
+from txndb.versions import Since
 
 LEADERLESS_US: Final = 3_000_000
 ASKING_US: Final = 3_000_000
@@ -60,7 +61,9 @@ class ReplicaGC:
         return left if left.replica.state.descriptor == state.freeze.left else None
 
     def _ask_next(self) -> None:
-        while self._suspects and len(self._asking) < ASKING_MAX and self._node.version_in_use >= 3:
+        while (
+            self._suspects and len(self._asking) < ASKING_MAX and self._node.version_in_use >= Since.PLACEMENT
+        ):
             range_id = next(iter(self._suspects))
             del self._suspects[range_id]
             slot = self._node.store.slots.get(range_id)

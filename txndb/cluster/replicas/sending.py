@@ -18,6 +18,7 @@ from txndb.errors import LimitError, ProtocolError, UnavailableError
 from txndb.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
+from txndb.versions import Since
 
 STALL_S: Final = 30.0
 """A stream of which nobody takes the next chunk for so long is given up; while it moves it takes what it takes."""
@@ -101,7 +102,7 @@ class SnapshotSender:
 
     async def _position(self, replica: Replica, outgoing: OutgoingSnapshot) -> int:
         """How many chunks the receiver has; 0 if it does not say, or that is of no use."""
-        if self._node.version_in_use < 3:
+        if self._node.version_in_use < Since.STREAMED_SNAPSHOTS:
             return 0
         loop, to = asyncio.get_running_loop(), outgoing.head.message.to
         until_s = loop.time() + RESUME_S

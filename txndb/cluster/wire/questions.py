@@ -11,6 +11,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.wire.messages import Member
 from txndb.errors import ProtocolError, TxndbError, UnavailableError
 from txndb.ids import NodeId
+from txndb.versions import Since
 
 T = TypeVar("T")
 METHOD: Final = "question"
@@ -57,7 +58,7 @@ class Questions:
         if to == node.node:
             return msgspec.msgpack.decode(await self.on_call(payload), type=answer)
         address = next((member.address for member in node.all_members() if member.node == to), "")
-        if not address or node.version_in_use < 3:
+        if not address or node.version_in_use < Since.MEMBER_CALLS:
             return None
         try:
             said = await node.body.transport.call(address, METHOD, payload, TIMEOUT_US)

@@ -23,7 +23,6 @@ import msgspec
 
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
-from txndb.cluster.identity import BINARY_VERSION
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
 from txndb.errors import TxndbError
@@ -44,6 +43,7 @@ from txndb.sql.executor.memory import MemoryScratch, Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 from txndb.storage.memory import MemoryEngine
+from txndb.versions import BINARY_VERSION
 
 CLONE_MACHINE: Final = 100
 """Machines that hold a copy of machine n's data are numbered n + 100, n + 200 and so on."""

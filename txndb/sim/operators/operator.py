@@ -18,7 +18,6 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from txndb.cluster.identity import BINARY_VERSION
 from txndb.errors import TxndbError
 from txndb.sim.clients import Client, ConnectionLostError, GaveUpError
 from txndb.sim.machine.cuts import CUTS
@@ -32,6 +31,7 @@ from txndb.sim.operators.schemarace import SchemaRace
 from txndb.sim.options import FEED_KINDS, WorldOptions
 from txndb.sim.schedule import Schedule
 from txndb.sim.trace import Trace
+from txndb.versions import BINARY_VERSION
 from txndb.workloads import Workload
 
 STOP_S: Final = 15.0

@@ -31,6 +31,7 @@ from txndb.sql.session.planning.asof import EPOCH_2000_US, as_of_timestamp
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT8, NAME_BYTES_MAX, TIMESTAMPTZ
+from txndb.versions import Since
 
 _COLUMNS: Final = (
     *text_columns("name", "kind", "target"),
@@ -63,7 +64,7 @@ async def run(session: Session, node: BackupStatement, _s: Source, params: Any, 
             raise sql_error("42601", f'this statement has no option "{name}"')
         if valued != bool(value):
             raise sql_error("42601", f'option "{name}" {"needs a" if valued else "takes no"} value')
-    if node.verb != "SHOW" and session.services.kv.version_in_use < 3:
+    if node.verb != "SHOW" and session.services.kv.version_in_use < Since.BACKUPS:
         raise sql_error("0A000", f"{node.verb} needs all members of the cluster to run this release")
     progress = session.context.info.copying = CopyProgress(node.verb.lower().replace("show", "verify"))
     try:

@@ -31,6 +31,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.txn.api import Txn
+from txndb.versions import Since
 
 _USERS, _MAINTAINER = 0, 1
 """Ids that no index has."""
@@ -48,7 +49,7 @@ async def lock_tables(
     if node.mode == "ACCESS SHARE":
         return Result("LOCK TABLE")
     txn = block.txn
-    if txn is None or session.services.kv.version_in_use < 2:
+    if txn is None or session.services.kv.version_in_use < Since.SPAN_LOCKS:
         where = "in a read-only transaction" if txn is None else "before all members run this release"
         raise FeatureNotSupportedError(
             f"LOCK in {node.mode} mode is not supported {where}", position=node.pos

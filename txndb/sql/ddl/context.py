@@ -23,6 +23,7 @@ from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import KV, Txn
+from txndb.versions import Since
 
 T = TypeVar("T", bound=Owned)
 
@@ -87,7 +88,7 @@ class DdlContext:
         made.demands.with_policies = False
         return made
 
-    def needs(self, what: str, position: int = 0, version: int = 3) -> None:
+    def needs(self, what: str, position: int = 0, version: int = Since.SCHEMA_OBJECTS) -> None:
         """0A000 while some members run a program that does not know such objects: it would not see them, or not keep
         their rules."""
         if self.kv.version_in_use < version:

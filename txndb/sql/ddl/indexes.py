@@ -31,6 +31,7 @@ from txndb.sql.plan.expr import Expr
 from txndb.sql.types import gin_keys
 from txndb.sql.types.core import BOOL, UNKNOWN, element_of, type_by_oid
 from txndb.sql.types.ordering import compares
+from txndb.versions import Since
 
 _ORDERED = re.compile(
     r"((ci)?text|varchar|bpchar|name|oid|int[248]|float[48]|numeric|bool|date|time(stamp)?(tz)?|interval|uuid|bytea"
@@ -59,7 +60,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
         c.note(f'relation "{index.name}" already exists, skipping', "42P07")
         return "CREATE INDEX"
     check_name_free(c, table.schema_id, index.name, set())
-    later = node.concurrently and c.kv.version_in_use >= 3
+    later = node.concurrently and c.kv.version_in_use >= Since.CONCURRENT_INDEXES
     if values and not later:
         table = await filled(c, old, table, values)
     index = msgspec.structs.replace(index, id=await allocate_ids(c.kv, 1), valid=not later)

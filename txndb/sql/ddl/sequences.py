@@ -15,10 +15,10 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
-from txndb.sql.executor.sequence_cache import LEASES_VERSION
 from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
 from txndb.sql.types.core import format_type
+from txndb.versions import Since
 
 _LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
 
@@ -63,7 +63,7 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
     if _counting(found) != _counting(changed):
         # The counter becomes exact, and independent of the old options. That changes nothing if this is rolled back.
         counter = await sequence_state(c).cache.set(found)
-        if c.kv.version_in_use < LEASES_VERSION and _counting(found)[:2] != _counting(changed)[:2]:
+        if c.kv.version_in_use < Since.SEQUENCE_LEASES and _counting(found)[:2] != _counting(changed)[:2]:
             if counter.is_called:
                 message = "ALTER SEQUENCE … START or INCREMENT of a sequence in use needs RESTART"
                 raise FeatureNotSupportedError(message, position=options.pos)

@@ -27,10 +27,10 @@ from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key,
 from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.recovery import gather
 from txndb.txn.run import run
+from txndb.versions import Since
 
 T = TypeVar("T")
 
-LEASES_VERSION: Final = 4
 LEASE_US: Final = 2_000_000
 LEASE_WAIT_S: Final = 2.5
 """The wait for a silent node's lease. It allows for clocks that run at different speeds."""
@@ -75,7 +75,7 @@ class Counter(msgspec.Struct, frozen=True):
             return msgspec.msgpack.encode(self)
         steps, shift = divmod(self.last_value - sequence.start, sequence.increment)
         taken = steps + self.is_called
-        if version < 3 or (not shift and self.is_called == (taken > 0)):
+        if version < Since.SEQUENCE_OPTIONS or (not shift and self.is_called == (taken > 0)):
             return msgspec.msgpack.encode(taken + bool(shift))
         return msgspec.msgpack.encode((taken, shift, self.is_called))
 
@@ -205,7 +205,7 @@ class SequenceCache:
 
     def _counter(self, sequence: SequenceDesc, data: bytes | None) -> Counter:
         """The stored counter, in the format that the cluster's version allows."""
-        leased = self._kv.version_in_use >= LEASES_VERSION
+        leased = self._kv.version_in_use >= Since.SEQUENCE_LEASES
         if data is None:
             return Counter(sequence.start, False, () if leased else None)
         found = Counter.decode(sequence, data)

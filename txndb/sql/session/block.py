@@ -27,6 +27,7 @@ from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.notifications import PendingNotifies
 from txndb.sql.session.services import SqlServices
 from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
+from txndb.versions import Since
 
 WEAK_LEVELS = ("read committed", "read uncommitted")
 """The others are served as strict serializability."""
@@ -221,7 +222,9 @@ class Block:
             raise sql_error("25001", "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
         self.isolation = level
         if self.txn is not None:
-            self.reads_committed = level in WEAK_LEVELS and self.services.kv.version_in_use >= 3
+            self.reads_committed = (
+                level in WEAK_LEVELS and self.services.kv.version_in_use >= Since.READ_COMMITTED
+            )
             self.txn.patient = self.reads_committed
 
     def set_read_only(self, read_only: bool) -> None:

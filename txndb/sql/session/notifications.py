@@ -21,6 +21,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, SessionInfo, VirtualColumn
 from txndb.sql.types.core import TEXT
+from txndb.versions import Since
 
 PAYLOAD_BYTES_MAX: Final = 7_999
 CHANNEL_BYTES_MAX: Final = 63
@@ -30,8 +31,6 @@ WAITING_MAX: Final = 1_000_000
 """What a session may leave unread, in notifications; those after them are lost to it, and it is told so."""
 NO_DATABASE: Final = 0
 """Where the node's own parts tell each other something; sessions cannot listen there."""
-SPOKEN_SINCE: Final = 3
-"""The cluster's version from which on all members pass notifications on."""
 
 _VOID: Final = 2278
 
@@ -70,7 +69,7 @@ class Notifications:
 
     def must_reach_all(self, what: str) -> None:
         """0A000 while a member runs a program that would not pass notifications on."""
-        if self._cluster.version_in_use < SPOKEN_SINCE:
+        if self._cluster.version_in_use < Since.NOTIFY:
             raise FeatureNotSupportedError(
                 f"{what} cannot be used before all members of the cluster run this release",
                 hint="See txndb_cluster_version in /metrics.",

@@ -15,6 +15,7 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.writer import has_after_checks, unique_violation
 from txndb.sql.session.block import Block
 from txndb.txn.api import KV, Txn
+from txndb.versions import Since
 
 
 class FreshTable:
@@ -42,7 +43,7 @@ async def fresh_table(block: Block, insert: Insert) -> FreshTable | None:
     """The short way in, where there is one. A savepoint could not take the rows back, and whatever follows from a new
     row could not see those that are on their way."""
     kv, txn, table = block.services.kv, block.txn, insert.codec.table
-    if txn is None or block.base is None or block.savepoints or kv.version_in_use < 3:
+    if txn is None or block.base is None or block.savepoints or kv.version_in_use < Since.UNLOCKED_INGEST:
         return None
     if table.strategy or has_after_checks(table):  # a partitioned table's rows go to others
         return None

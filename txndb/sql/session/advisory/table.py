@@ -33,6 +33,7 @@ from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, TxndbEr
 from txndb.ids import Timestamp, make_timestamp, physical_us
 from txndb.txn.api import KV, Lock, Txn, Validity
 from txndb.txn.run import run
+from txndb.versions import Since
 
 LOCKS: Final = CLUSTER + b"advisory\0lock\0"
 TENURES: Final = CLUSTER + b"advisory\0node\0"
@@ -42,7 +43,6 @@ RENEW_S: Final = 3.0
 JOINING_LEFT_US: Final = 8_000_000
 """A tenure with less time left is renewed before it is used: nobody has renewed it while no lock was held."""
 TRY_AGAIN_S: Final = 0.5
-QUEUE_VERSION: Final = 4
 WAY_MAX: Final = 100
 """Locks looked at to find who waits for whom."""
 
@@ -248,7 +248,7 @@ class LockTable:
             if in_the_way and not waits:
                 return in_the_way
             if in_the_way:
-                if holder not in queue and self._kv.version_in_use >= QUEUE_VERSION:
+                if holder not in queue and self._kv.version_in_use >= Since.ADVISORY_QUEUE:
                     queue += (holder,)
                 if row != (waiting := LockRow(kept, True, queue)):
                     txn.put(key, _encode(waiting))

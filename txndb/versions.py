@@ -1,0 +1,49 @@
+"""Cluster versions, and the version gates: the cluster version from which each feature may be used.
+
+A node writes a format or sends a message only when all members understand it (`txndb.cluster.members.version`). Code
+tests that as `version_in_use >= Since.FOLLOWER_READS`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+BINARY_VERSION: Final = 5
+"""The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
+
+
+class Since:
+    """The first cluster version of each feature."""
+
+    CATALOG_READ_SETS: Final = 2
+    """A DDL says what it changes (rule D9), instead of revoking whole catalog leases."""
+    INGEST: Final = 2
+    PUSHDOWN: Final = 2
+    SPAN_LOCKS: Final = 2
+    STAGED_COMMITS: Final = 2
+
+    BACKUPS: Final = 3
+    CONCURRENT_INDEXES: Final = 3
+    FOLLOWER_READS: Final = 3
+    LOCK_DOWNGRADES: Final = 3
+    MEMBER_CALLS: Final = 3
+    """Members can be called by their node id."""
+    NOTIFY: Final = 3
+    OPTIMISTIC_SCANS: Final = 3
+    PLACEMENT: Final = 3
+    """Zones, rebalancing, range merges, replica GC and recovery from a loss of quorum."""
+    READ_COMMITTED: Final = 3
+    SCHEMA_OBJECTS: Final = 3
+    """The catalog has more than databases, tables, indexes and sequences."""
+    SEQUENCE_OPTIONS: Final = 3
+    SKIP_LOCKED: Final = 3
+    STREAMED_SNAPSHOTS: Final = 3
+    UNLOCKED_INGEST: Final = 3
+
+    ADVISORY_QUEUE: Final = 4
+    SEQUENCE_LEASES: Final = 4
+    WAIT_POLICIES: Final = 4
+    """Leaseholders know wait policies, and release spans at a savepoint."""
+
+    RESOLVED_DEFINITIONS: Final = 5
+    """Descriptors hold resolved trees and their dependencies, instead of SQL text."""
