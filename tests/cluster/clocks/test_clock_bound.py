@@ -11,7 +11,6 @@ import pytest
 from tests.cluster.leaseworld import LeaseWorld
 from txndb.cluster.clocks.bound import OUTGROWN_MAX_US, WIDEN_EARLIEST, WIDEN_LATEST, BoundCall
 from txndb.cluster.identity import (
-    BINARY_VERSION,
     IDENTITY_KEY,
     Identity,
     load_identity,
