@@ -1,4 +1,4 @@
-"""The kept tables are the grammar's, and the grammar relies on no accident."""
+"""The stored tables are the grammar's, and the grammar relies on no accident."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import pytest
 from lark import logger
 
 from txndb.sql.parse import build, lalr
-from txndb.sql.parse import tables as kept_tables
+from txndb.sql.parse import tables as stored_tables
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.actions.index import ACTIONS
-from txndb.sql.parse.actions.reading import Reading
 from txndb.sql.parse.keywords import KEYWORDS
 from txndb.sql.parse.tokens import tokenize
 
@@ -26,11 +26,11 @@ _SHIFTS_RELIED_ON = [
 ]
 
 
-def test_kept_tables_are_of_this_grammar() -> None:
-    kept = json.loads(zlib.decompress(kept_tables.TABLES.read_bytes()))
-    assert kept["digest"] == kept_tables.digest(kept_tables.GRAMMAR.read_text(encoding="utf-8")), (
-        "run python -m txndb.sql.parse.build"
-    )
+def test_stored_tables_are_of_this_grammar() -> None:
+    stored = json.loads(zlib.decompress(stored_tables.TABLES.read_bytes()))
+    assert stored["digest"] == stored_tables.grammar_hash(
+        stored_tables.GRAMMAR.read_text(encoding="utf-8")
+    ), "run python -m txndb.sql.parse.build"
 
 
 def test_shift_reduce_conflicts_are_the_known_ones(caplog: pytest.LogCaptureFixture) -> None:
@@ -38,7 +38,7 @@ def test_shift_reduce_conflicts_are_the_known_ones(caplog: pytest.LogCaptureFixt
     try:
         with caplog.at_level(logging.DEBUG, logger=logger.name):
             logger.addHandler(caplog.handler)
-            tables = build.compute(kept_tables.GRAMMAR.read_text(encoding="utf-8"))
+            tables = build.compute(stored_tables.GRAMMAR.read_text(encoding="utf-8"))
     finally:
         logger.removeHandler(caplog.handler)
         logger.setLevel(level)
@@ -46,9 +46,9 @@ def test_shift_reduce_conflicts_are_the_known_ones(caplog: pytest.LogCaptureFixt
     terminals = [t.split()[4].rstrip(":") for t in texts if t.startswith("Shift/Reduce")]
     rules = [t.removeprefix(" * ") for t in texts if t.startswith(" * ")]
     assert sorted(zip(terminals, rules, strict=True)) == sorted(_SHIFTS_RELIED_ON)
-    kept = lalr.load()
-    assert len(tables.actions) == len(kept.actions)
-    assert set(tables.rules) == set(kept.rules)
+    stored = lalr.load()
+    assert len(tables.actions) == len(stored.actions)
+    assert set(tables.rules) == set(stored.rules)
 
 
 def test_every_rule_has_its_action_and_every_word_its_category() -> None:
@@ -83,5 +83,5 @@ def test_the_shortcut_for_constants_changes_no_tree(monkeypatch: pytest.MonkeyPa
     full = lalr.Parser(lalr.load(), ACTIONS)
     monkeypatch.setattr(full, "_shortcuts", {})
     for text in sql.split(";"):
-        trees = [repr(p.parse(text, tokenize(text), Reading(text))) for p in (short, full)]
+        trees = [repr(p.parse(text, tokenize(text), ParseContext(text))) for p in (short, full)]
         assert trees[0] == trees[1]

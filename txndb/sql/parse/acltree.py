@@ -1,4 +1,4 @@
-"""The part of the syntax tree that is about roles, rights and policies."""
+"""Syntax-tree nodes for roles, privileges and policies."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from txndb.sql.parse.routinetree import Signature
 
 CURRENT_USER: Final = ""
 SESSION_USER: Final = "\0"
-"""In the place of a role's name; no identifier is like them."""
+"""These placeholders stand where a role name is expected. No identifier can equal them."""
 
 
 class RoleOption(ast.Node, frozen=True, eq=False):
-    """An attribute by its name in `RoleDesc`, "password", or lists of roles: "in", "members", "admins"."""
+    """A role option. `name` is an attribute of `RoleDesc`, "password", or a list of roles: "in", "members",
+    "admins"."""
 
     name: str
     value: Any
@@ -26,7 +27,7 @@ class CreateRole(ast.Statement, frozen=True, eq=False):
 
 
 class AlterRole(ast.Statement, frozen=True, eq=False):
-    """RENAME TO and COMMENT ON are the options "name" and "comment"."""
+    """ALTER ROLE. RENAME TO and COMMENT ON are represented as the options "name" and "comment"."""
 
     name: str
     options: tuple[RoleOption, ...]
@@ -38,7 +39,7 @@ class DropRole(ast.Statement, frozen=True, eq=False):
 
 
 class GrantRole(ast.Statement, frozen=True, eq=False):
-    """`admin`: WITH ADMIN OPTION, or ADMIN OPTION FOR."""
+    """GRANT or REVOKE of role membership. `admin` stands for WITH ADMIN OPTION or ADMIN OPTION FOR."""
 
     gives: bool
     roles: tuple[str, ...]
@@ -54,7 +55,7 @@ class Privilege(ast.Node, frozen=True, eq=False):
 
 
 class Grant(ast.Statement, frozen=True, eq=False):
-    """GRANT, or REVOKE. With `in_schemas` the names are those of schemas, and all of the kind in them is meant."""
+    """GRANT or REVOKE of privileges. With `in_schemas` (ON ALL … IN SCHEMA), `names` are schemas."""
 
     gives: bool
     privileges: tuple[Privilege, ...]
@@ -74,7 +75,7 @@ class DefaultPrivileges(ast.Statement, frozen=True, eq=False):
 
 
 class ChangeOwned(ast.Statement, frozen=True, eq=False):
-    """REASSIGN OWNED; without an `heir`, DROP OWNED."""
+    """REASSIGN OWNED to the role `heir`, or DROP OWNED if `heir` is None."""
 
     roles: tuple[str, ...]
     heir: str | None
@@ -82,7 +83,7 @@ class ChangeOwned(ast.Statement, frozen=True, eq=False):
 
 
 class Policy(ast.Statement, frozen=True, eq=False):
-    """`verb`: CREATE, ALTER, DROP; RENAME or COMMENT with `text`."""
+    """A statement on a policy. `verb` is CREATE, ALTER or DROP, or RENAME or COMMENT with the value in `text`."""
 
     verb: str
     name: str

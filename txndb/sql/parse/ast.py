@@ -1,8 +1,9 @@
 """The abstract syntax of the SQL dialect: what the parser makes and the binder reads.
 
-Nodes are frozen msgspec structs; nothing below is resolved (names are the folded identifiers as written, no types but
-the ones the statement spells). Sugar of the standard is already plain: `extract(x FROM y)`, `substring`, `trim`,
-`position`, `overlay` and `AT TIME ZONE` are `FunctionCall`s as in PostgreSQL's own parser, `date '…'` is a `Cast`.
+Nodes are frozen msgspec structs. Nothing is resolved: names are the folded identifiers as written, and the only types
+are those that the statement spells out. The standard's special syntax is already desugared: `extract(x FROM y)`,
+`substring`, `trim`, `position`, `overlay` and `AT TIME ZONE` are `FunctionCall`s as in PostgreSQL's own parser, and
+`date '…'` is a `Cast`.
 
 Invariants
  1. `pos` is the 1-based character position of the token PostgreSQL would report an error at (an operator's for
@@ -264,17 +265,17 @@ __all__ = [
 
 
 Deferral = Lit["", "IMMEDIATE", "DEFERRED"]
-"""Of a constraint: "" when it is not deferrable, else when it is checked unless SET CONSTRAINTS says otherwise."""
+"""A constraint's initial check time, which SET CONSTRAINTS can change, or "" if the constraint is not deferrable."""
 
 
 class Constraint(Node, frozen=True, eq=False):
-    """Base of constraints; `name` None: to be generated."""
+    """The base class of constraints. If `name` is None, a name is generated."""
 
     name: str | None
 
 
 class NotNull(Constraint, frozen=True, eq=False):
-    """NOT NULL, or NULL with `negated` (allowed, says nothing)."""
+    """NOT NULL, or with `negated` the NULL clause, which is allowed and has no effect."""
 
     negated: bool = False
 
@@ -284,7 +285,7 @@ class DefaultValue(Constraint, frozen=True, eq=False):
 
 
 class PrimaryKey(Constraint, frozen=True, eq=False):
-    """`columns` () as a column constraint: that column. `using_index`: ADD … USING INDEX name."""
+    """PRIMARY KEY. `columns` is empty in a column constraint. `using_index` is the name in ADD … USING INDEX."""
 
     columns: tuple[str, ...] = ()
     using_index: str | None = None
@@ -299,7 +300,7 @@ class Unique(Constraint, frozen=True, eq=False):
 
 
 class Exclude(Constraint, frozen=True, eq=False):
-    """`index` names no table."""
+    """EXCLUDE. The table name in `index` is empty."""
 
     index: CreateIndex
     operators: tuple[str, ...]
@@ -315,8 +316,8 @@ class Check(Constraint, frozen=True, eq=False):
 
 
 class ForeignKey(Constraint, frozen=True, eq=False):
-    """REFERENCES; `columns` () as a column constraint. `delete_columns`: of ON DELETE SET NULL or DEFAULT, () for
-    all."""
+    """REFERENCES. `columns` is empty in a column constraint. `delete_columns` is the column list of ON DELETE SET NULL
+    or SET DEFAULT, and is empty for all columns."""
 
     columns: tuple[str, ...]
     table: Name
@@ -350,16 +351,16 @@ class StorageParameter(Node, frozen=True, eq=False):
 
 
 class LikeTable(Node, frozen=True, eq=False):
-    """LIKE t among a table's elements. `including`: DEFAULTS, CONSTRAINTS … as the options leave it."""
+    """A LIKE clause of CREATE TABLE. `including` is the net result of its INCLUDING and EXCLUDING options."""
 
     table: Name
     including: frozenset[str]
     place: int = 0
-    """How many columns come before it."""
+    """The number of column definitions before this clause."""
 
 
 class CreateTable(Statement, frozen=True, eq=False):
-    """`persistence`: UNLOGGED and TEMPORARY as written. CREATE TABLE … AS is refused by the parser."""
+    """CREATE TABLE with a column list or as a partition. CREATE TABLE … AS is `CreateTableAs`."""
 
     name: Name
     columns: tuple[ColumnDef, ...]
@@ -389,7 +390,7 @@ class CreateIndex(Statement, frozen=True, eq=False):
 
 
 class Reindex(Statement, frozen=True, eq=False):
-    """`kind`: "INDEX" or "TABLE"."""
+    """REINDEX. `kind` is "INDEX" or "TABLE"."""
 
     kind: str
     name: Name
@@ -397,7 +398,7 @@ class Reindex(Statement, frozen=True, eq=False):
 
 
 class AlterSettings(Statement, frozen=True, eq=False):
-    """ALTER DATABASE or ROLE … SET or RESET. `role` "": the own one."""
+    """ALTER DATABASE or ALTER ROLE … SET or RESET. A `role` of "" means the current user."""
 
     database: str | None
     role: str | None
@@ -466,14 +467,14 @@ class DropConstraint(AlterAction, frozen=True, eq=False):
 
 
 class SetDefault(AlterAction, frozen=True, eq=False):
-    """`expr` None: DROP DEFAULT."""
+    """SET DEFAULT, or DROP DEFAULT if `expr` is None."""
 
     column: str
     expr: Expr | None
 
 
 class SetNotNull(AlterAction, frozen=True, eq=False):
-    """`not_null` False: DROP NOT NULL."""
+    """SET NOT NULL, or DROP NOT NULL if `not_null` is false."""
 
     column: str
     not_null: bool
@@ -487,8 +488,8 @@ class SetType(AlterAction, frozen=True, eq=False):
 
 
 class SetIdentity(AlterAction, frozen=True, eq=False):
-    """`identity` "a" (ALWAYS), "d" (BY DEFAULT), "" (DROP IDENTITY) or None (as it is); `add`: the column must not be
-    one yet."""
+    """A change of a column's identity. `identity` is "a" (ALWAYS), "d" (BY DEFAULT), "" (DROP IDENTITY) or None
+    (unchanged). With `add`, the column must not be an identity column yet."""
 
     column: str
     identity: str | None
@@ -505,7 +506,7 @@ class DropExpression(AlterAction, frozen=True, eq=False):
 
 
 class NoAction(AlterAction, frozen=True, eq=False):
-    """Hints for a storage that is not there, of a column or the whole table: STATISTICS, fillfactor, CLUSTER ON …"""
+    """A storage hint for a column or the table that has no effect in txndb: STATISTICS, fillfactor, CLUSTER ON …"""
 
     column: str | None
 
@@ -534,7 +535,7 @@ class RenameTable(AlterAction, frozen=True, eq=False):
 
 
 class Attach(AlterAction, frozen=True, eq=False):
-    """ATTACH PARTITION; that of an index has no bound."""
+    """ATTACH PARTITION. `bound` is None when an index is attached."""
 
     name: Name
     bound: ForValues | None
@@ -545,22 +546,22 @@ class Detach(AlterAction, frozen=True, eq=False):
 
 
 class Inherit(AlterAction, frozen=True, eq=False):
-    """NO INHERIT unless `on`."""
+    """INHERIT, or NO INHERIT if `on` is false."""
 
     parent: Name
     on: bool
 
 
 class SplitAt(AlterAction, frozen=True, eq=False):
-    """SPLIT AT VALUES (…), …: each row a prefix of the primary key (or index) columns."""
+    """SPLIT AT VALUES (…), …. Each row is a prefix of the columns of the primary key or index."""
 
     rows: tuple[tuple[Expr, ...], ...]
     undo: bool = False
-    """UNSPLIT; without rows, of all borders."""
+    """True for UNSPLIT. Without rows, it applies to all range boundaries."""
 
 
 class AlterTable(Statement, frozen=True, eq=False):
-    """`kind` INDEX for ALTER INDEX (RENAME TO and SPLIT AT only)."""
+    """ALTER TABLE, or ALTER INDEX if `kind` is INDEX, which allows only a few of the actions."""
 
     table: Name
     actions: tuple[AlterAction, ...]
@@ -572,7 +573,7 @@ class AlterTable(Statement, frozen=True, eq=False):
 
 
 class TransactionModes(Node, frozen=True, eq=False):
-    """`isolation` in lower case as SHOW prints it: "serializable", "read committed", …; None: not given."""
+    """Transaction modes; None means not given. `isolation` is spelled as SHOW prints it, such as "read committed"."""
 
     isolation: str | None = None
     read_only: bool | None = None
@@ -581,7 +582,7 @@ class TransactionModes(Node, frozen=True, eq=False):
 
 
 class Begin(Statement, frozen=True, eq=False):
-    """`start`: written START TRANSACTION (its command tag differs)."""
+    """BEGIN, or with `start` START TRANSACTION, whose command tag differs."""
 
     modes: TransactionModes
     start: bool = False
@@ -608,7 +609,7 @@ class RollbackTo(Statement, frozen=True, eq=False):
 
 
 class SetTransaction(Statement, frozen=True, eq=False):
-    """`session`: SET SESSION CHARACTERISTICS AS TRANSACTION."""
+    """SET TRANSACTION, or with `session` SET SESSION CHARACTERISTICS AS TRANSACTION."""
 
     modes: TransactionModes
     session: bool = False
@@ -628,14 +629,14 @@ class SetParameter(Statement, frozen=True, eq=False):
 
 
 class ResetParameter(Statement, frozen=True, eq=False):
-    """`name` None: RESET ALL."""
+    """RESET, or RESET ALL if `name` is None."""
 
     name: str | None
 
 
 class ShowParameter(Statement, frozen=True, eq=False):
-    """`name` in lower case, "all" for SHOW ALL; SHOW TIME ZONE is "timezone", SHOW TRANSACTION ISOLATION LEVEL is
-    "transaction_isolation"."""
+    """SHOW. `name` is in lower case, and is "all" for SHOW ALL; SHOW TIME ZONE is "timezone", SHOW TRANSACTION
+    ISOLATION LEVEL is "transaction_isolation"."""
 
     name: str
 
@@ -656,7 +657,7 @@ class ShowObjects(Statement, frozen=True, eq=False):
 
 
 class UtilityOption(Node, frozen=True, eq=False):
-    """`ANALYZE`, `FORMAT json`, …: name in lower case, value as text, None if absent."""
+    """An option such as `ANALYZE` or `FORMAT json`. The name is in lower case, and the value is None if absent."""
 
     name: str
     value: str | None = None
@@ -684,7 +685,7 @@ class Analyze(Statement, frozen=True, eq=False):
 
 
 class CopyOptions(Node, frozen=True, eq=False):
-    """None: not given (the format's default). `force_quote` ("*",): all columns."""
+    """The options of COPY. None means the format's default. A `force_quote` of ("*",) means all columns."""
 
     format: Lit["text", "csv", "binary"] = "text"
     delimiter: str | None = None
@@ -701,7 +702,7 @@ class CopyOptions(Node, frozen=True, eq=False):
 
 
 class Copy(Statement, frozen=True, eq=False):
-    """COPY over the wire only (a server file or PROGRAM is refused by the parser). Exactly one of table and query."""
+    """COPY with the client; the parser rejects a server file or PROGRAM. Exactly one of `table` and `query` is set."""
 
     direction: Lit["FROM", "TO"]
     table: Name | None
@@ -723,7 +724,7 @@ class Execute(Statement, frozen=True, eq=False):
 
 
 class Deallocate(Statement, frozen=True, eq=False):
-    """`name` None: ALL."""
+    """DEALLOCATE, or DEALLOCATE ALL if `name` is None."""
 
     name: str | None
 
@@ -733,7 +734,7 @@ class Discard(Statement, frozen=True, eq=False):
 
 
 class Listen(Statement, frozen=True, eq=False):
-    """LISTEN, or UNLISTEN unless `on`; `channel` "": all."""
+    """LISTEN, or UNLISTEN if `on` is false. An empty `channel` means all channels."""
 
     channel: str
     on: bool = True
@@ -745,7 +746,7 @@ class Notify(Statement, frozen=True, eq=False):
 
 
 class SetConstraints(Statement, frozen=True, eq=False):
-    """`names` (): ALL."""
+    """SET CONSTRAINTS. An empty `names` means ALL."""
 
     names: tuple[Name, ...]
     deferred: bool
@@ -760,7 +761,7 @@ class DeclareCursor(Statement, frozen=True, eq=False):
 
 
 class FetchCursor(Statement, frozen=True, eq=False):
-    """FETCH or MOVE; `direction` NEXT, PRIOR, FIRST, LAST, ABSOLUTE, RELATIVE, FORWARD, BACKWARD; `count` None: ALL."""
+    """FETCH or MOVE. `direction` is the key word, such as NEXT or ABSOLUTE. A `count` of None means ALL."""
 
     name: str
     direction: str = "FORWARD"
@@ -775,6 +776,6 @@ class LockTables(Statement, frozen=True, eq=False):
 
 
 class CloseCursor(Statement, frozen=True, eq=False):
-    """`name` None: ALL."""
+    """CLOSE, or CLOSE ALL if `name` is None."""
 
     name: str | None

@@ -1,7 +1,7 @@
-"""`python -m txndb.sql.parse.build`: Lark's LALR tables to the driver's (`tables.Tables`), written to `grammar.tables`.
+"""`python -m txndb.sql.parse.build` converts Lark's LALR tables to `tables.Tables` and writes `grammar.tables`.
 
-To be run after every change of the grammar (a test compares the digests). States become numbers, a rule becomes what
-to keep of its children.
+Run it after every change of the grammar (a test compares the hashes). States become numbers, and each rule records
+which of its children are passed to its action.
 
 Lark resolves shift/reduce conflicts by shifting and refuses reduce/reduce ones; the shifts this grammar relies on are
 listed in the tests.
@@ -20,7 +20,7 @@ from txndb.sql.parse.tables import GRAMMAR, TABLES, Rule, Tables, encode
 
 
 class _NoLexer(Lexer):
-    """Tokens never come from Lark."""
+    """A placeholder lexer, because tokens never come from Lark."""
 
     def __init__(self, _conf: Any) -> None:
         pass
@@ -71,7 +71,7 @@ def _with_terminals(grammar: str) -> str:
 
 
 def _rule(rule: Any) -> Rule:
-    """What Lark's tree builder would do, as data: filtered tokens dropped, absent optionals as None."""
+    """Encode as data what Lark's tree builder would do: drop filtered tokens and pass None for absent optionals."""
     options = rule.options
     empties = options.empty_indices or ()
     gaps = [len(run) for run in "".join(str(int(e)) for e in empties).split("0")] if empties else []

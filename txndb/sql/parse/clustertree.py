@@ -6,7 +6,7 @@ from txndb.sql.parse.querytree import Name, Statement
 
 
 class ConfigureZone(Statement, frozen=True, eq=False):
-    """Of a table, or the default one. Without options: DISCARD."""
+    """CONFIGURE ZONE for a table, or for the default zone if `table` is None. No options means DISCARD."""
 
     table: Name | None
     options: tuple[tuple[str, str | None], ...]
@@ -19,7 +19,7 @@ class SetClusterSetting(Statement, frozen=True, eq=False):
 
 
 class ShowClusterSetting(Statement, frozen=True, eq=False):
-    """Without a name: all of them."""
+    """SHOW CLUSTER SETTING. An empty name means all settings."""
 
     name: str
 

@@ -1,4 +1,4 @@
-"""The options of COPY as PostgreSQL takes them: what each may be, and which go together."""
+"""Validation of COPY options by PostgreSQL's rules: the values that each allows, and the valid combinations."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _COLUMNS: Final = ("force_quote", "force_not_null", "force_null")
 
 
 def copy_options(pos: int, direction: str, settings: Sequence[CopySetting]) -> ast.CopyOptions:
-    """The options of one statement; errors are those of the first that is wrong."""
+    """Validate and combine the options of one COPY statement. The first invalid option raises its error."""
     merged: dict[str, Any] = {}
     for name, value, at in settings:
         if name in merged:
@@ -56,7 +56,7 @@ def _value(name: str, value: Any, at: int, direction: str) -> Any:
 
 
 def _check(options: ast.CopyOptions, direction: str) -> None:
-    """What PostgreSQL asks of all of them together, in its order; these errors have no position."""
+    """Check the combination of options in the same order as PostgreSQL. These errors have no position."""
     if options.format == "binary":
         for word, given in (("DELIMITER", options.delimiter), ("NULL", options.null)):
             if given is not None:

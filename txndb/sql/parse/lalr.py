@@ -1,14 +1,14 @@
 """The LALR(1) driver: tokens to a syntax tree by the tables Lark computes from `grammar.lark`.
 
-Lark (`Lark(grammar, parser="lalr")`) checks the grammar and computes the tables, which takes seconds; they are kept
-beside the grammar in `grammar.tables` (`python -m txndb.sql.parse.build` writes it) and are used only if their digest
-is the grammar's, else they are computed anew. The driver is ours because a key word is one only where the grammar
-can use it: PostgreSQL's 400 words need the parser's state to be told from identifiers.
+Lark (`Lark(grammar, parser="lalr")`) checks the grammar and computes the tables, which takes seconds. The tables are
+therefore stored in `grammar.tables` (`python -m txndb.sql.parse.build` writes it), and are recomputed if the hash
+stored with them is not that of the grammar. The driver is ours because a word is a key word only where the grammar can
+use it: distinguishing PostgreSQL's 400 key words from identifiers needs the parser's state.
 
 Invariants
  1. A key word is shifted as such if the state has an action for it (and, where an identifier would do too, if what
     follows fits: `_NEEDS_NEXT`); else as IDENT or LABEL if its category allows that here.
- 2. An action is called as `action(reading, pos, *children)`: `pos` the 1-based position of the rule's first token.
+ 2. An action is called as `action(ctx, pos, *children)`: `pos` the 1-based position of the rule's first token.
  3. The stacks are lists, so nesting costs no Python recursion.
  4. A rule whose action is `unsupported_…` ends the parse with its error as soon as its tokens are read.
  5. A constant that is a whole list element becomes an expression at once, without the ten reductions in between: long
@@ -28,7 +28,7 @@ from txndb.errors import InternalError
 from txndb.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION
-from txndb.sql.parse.tables import GRAMMAR, TABLES, Tables, decode, digest
+from txndb.sql.parse.tables import GRAMMAR, TABLES, Tables, decode, grammar_hash
 from txndb.sql.parse.tokens import Token, syntax_error
 
 _STRINGS: Final = frozenset(("STRING",))
@@ -59,12 +59,12 @@ _NEEDS_NEXT: Final[dict[str, frozenset[str]]] = {
     "IF": frozenset(("EXISTS", "NOT")),
     "ISOLATION": frozenset(("LEVEL",)),
 }
-"""Words that are key words only before one of these, where an identifier would fit as well."""
+"""Where an identifier would fit as well, these words are key words only before one of the listed tokens."""
 
 _NAMES_BEFORE: Final = {"ADMIN": ("FROM", "COMMA"), "ROLE": ("DOT",), "SESSION": ("DOT",)}
-"""The reverse: `REVOKE admin FROM …`, `SET LOCAL session.tenant = …`."""
+"""These words are identifiers before the listed tokens: `REVOKE admin FROM …`, `SET LOCAL session.tenant = …`."""
 
-_JOINED: Final[dict[str, tuple[frozenset[str], str]]] = {
+_LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
     "NOT": (frozenset(("BETWEEN", "IN", "LIKE", "ILIKE", "SIMILAR")), "NOT_LA"),
     "NULLS": (frozenset(("FIRST", "LAST")), "NULLS_LA"),
     "WITH": (frozenset(("TIME", "ORDINALITY")), "WITH_LA"),
@@ -72,10 +72,10 @@ _JOINED: Final[dict[str, tuple[frozenset[str], str]]] = {
     "RETURNS": (frozenset(("NULL",)), "RETURNS_LA"),
     "AS": (frozenset(("OF",)), "AS_LA"),
 }
-"""Words of two meanings, told apart by the next word (as PostgreSQL's base_yylex does); AS OF needs SYSTEM too."""
+"""The next word decides what these words mean, as in PostgreSQL's base_yylex. AS OF also needs SYSTEM."""
 
 
-class Reading(Protocol):
+class HasLookahead(Protocol):
     lookahead: Token
 
 
@@ -83,7 +83,7 @@ Action = Callable[..., Any]
 
 
 class Parser:
-    """A parser for one grammar and its actions; immutable, to be shared."""
+    """A parser for one grammar and its actions. It is immutable and can be shared."""
 
     def __init__(self, tables: Tables, actions: Mapping[str, Action]) -> None:
         self._tables = tables
@@ -94,8 +94,9 @@ class Parser:
         self._shortcuts = self._find_shortcuts()
 
     def _find_shortcuts(self) -> dict[int, dict[str, tuple[Action, bool, int]]]:
-        """Where an expression may start: by constant's kind, its action, whether that takes the token, and the state
-        after the expression. Found in the tables: the constant can only be reduced to itself there (invariant 5)."""
+        """Find the shortcuts of invariant 5. For each state that can start an expression and each kind of constant with
+        a single reduction there, return its action, whether that takes the token, and the state after the
+        expression."""
         found: dict[int, dict[str, tuple[Action, bool, int]]] = {}
         for state, goto in enumerate(self._tables.gotos):
             if "expr" not in goto:
@@ -109,13 +110,13 @@ class Parser:
                         found.setdefault(state, {})[kind] = (action, keep is None, goto["expr"])
         return found
 
-    def parse(self, sql: str, tokens: list[Token], reading: Reading) -> Any:
+    def parse(self, sql: str, tokens: list[Token], ctx: HasLookahead) -> Any:
         """The value of the start rule for one statement's tokens (the last is EOF or SEMICOLON)."""
         tables, rules = self._tables, self._rules
         action_rows, goto_rows = tables.actions, tables.gotos
         states, starts = [tables.start], [0]
         values: list[Any] = [None]
-        tokens = joined(tokens)
+        tokens = resolve_lookaheads(tokens)
         for at, token in enumerate(tokens):
             if at and not at % STATEMENT_TURN_STEPS:
                 yield_point(STATEMENT_TURN_STEPS)
@@ -123,13 +124,13 @@ class Parser:
             if kind == "SEMICOLON":
                 kind = "EOF"
             word = kind in KEYWORDS
-            reading.lookahead = token
+            ctx.lookahead = token
             if kind in _CONSTANTS and tokens[at + 1][0] in _AFTER_CONSTANT:
                 shortcut = self._shortcuts.get(states[-1], _NOTHING).get(kind)
                 if shortcut is not None:
                     action, takes_token, state = shortcut
                     start = token[2] + 1
-                    values.append(action(reading, start, token) if takes_token else action(reading, start))
+                    values.append(action(ctx, start, token) if takes_token else action(ctx, start))
                     starts.append(start)
                     states.append(state)
                     continue
@@ -142,7 +143,7 @@ class Parser:
                 if act is None:
                     if kind == "EOF" and state == tables.end:
                         return values[-1]
-                    self._refuse(row, starts, reading, token)
+                    self._raise_if_unsupported(row, starts, ctx, token)
                     if kind in TYPE_OR_FUNCTION and "INTEGER" in row:
                         # PostgreSQL took it for a function's name, which needs a parenthesis
                         token = tokens[at + 1]
@@ -165,24 +166,26 @@ class Parser:
                     start = token[2] + 1
                 if keep is not None:
                     children = [children[i] if i >= 0 else None for i in keep]
-                values.append(children[0] if action is None else action(reading, start, *children))
+                values.append(children[0] if action is None else action(ctx, start, *children))
                 starts.append(start)
                 states.append(goto_rows[states[-1]][origin])
         raise InternalError("the token list had no end")
 
-    def _refuse(self, row: dict[str, int], starts: list[int], reading: Reading, token: Token) -> None:
-        """If a refusal (`unsupported_…`) is complete here, raise it whatever follows: invariant 4."""
+    def _raise_if_unsupported(
+        self, row: dict[str, int], starts: list[int], ctx: HasLookahead, token: Token
+    ) -> None:
+        """Raise the error of an `unsupported_…` rule that is complete in this state, whatever follows (invariant 4)."""
         for act in row.values():
             if act < 0 and self._tables.rules[~act].action.startswith("unsupported_"):
                 _origin, size, action, _keep = self._rules[~act]
                 assert action is not None
-                action(reading, starts[-size] if size else token.start + 1)
+                action(ctx, starts[-size] if size else token.start + 1)
 
 
-def joined(tokens: list[Token]) -> list[Token]:
-    """Tokens with the two-word look-aheads of `_JOINED` resolved."""
+def resolve_lookaheads(tokens: list[Token]) -> list[Token]:
+    """Replace the tokens whose meaning depends on the next word (`_LOOKAHEAD_TOKENS`)."""
     for at, token in enumerate(tokens):
-        rule = _JOINED.get(token[0])
+        rule = _LOOKAHEAD_TOKENS.get(token[0])
         if rule is None or tokens[at + 1][0] not in rule[0]:
             continue
         if rule[1] == "AS_LA" and tokens[at + 2][0] != "SYSTEM":
@@ -192,7 +195,7 @@ def joined(tokens: list[Token]) -> list[Token]:
 
 
 def _kind(tokens: list[Token], at: int, row: dict[str, int]) -> str:
-    """Invariant 1: the terminal a key word stands for in a state whose actions are `row`."""
+    """Return the terminal that a key word stands for in a state whose actions are `row` (invariant 1)."""
     kind = tokens[at][0]
     identifier = "IDENT" in row
     if kind in row:
@@ -211,14 +214,14 @@ def _kind(tokens: list[Token], at: int, row: dict[str, int]) -> str:
 
 
 def load() -> Tables:
-    """The tables of the grammar: the kept ones if they are of this very grammar, else computed."""
+    """Return the stored parse tables if they match the grammar, and compute them otherwise."""
     grammar = GRAMMAR.read_text(encoding="utf-8")
     try:
-        kept = json.loads(zlib.decompress(TABLES.read_bytes()))
+        stored = json.loads(zlib.decompress(TABLES.read_bytes()))
     except FileNotFoundError:
-        kept = {}
-    if kept.get("digest") == digest(grammar):
-        return decode(kept)
+        stored = {}
+    if stored.get("digest") == grammar_hash(grammar):
+        return decode(stored)
     from txndb.sql.parse import build  # a node that has the tables does not import Lark
 
     return build.compute(grammar)

@@ -1,9 +1,9 @@
 """The plan cache's key: a statement's text with its constants lifted out as parameters.
 
-`normalize("SELECT a FROM t WHERE b = 7")` is `SELECT a FROM t WHERE b = $1` and the constant 7: statements that
-differ in such constants only share a plan, and a hot one is never parsed twice. The scan is one regular expression
-over the text; it knows clauses, not grammar, and leaves alone whatever it is not sure of – not lifting is always
-right, only slower.
+`normalize("SELECT a FROM t WHERE b = 7")` is `SELECT a FROM t WHERE b = $1` and the constant 7: statements that differ
+only in such constants share a plan, and a hot one is never parsed twice. The scan is one regular expression over the
+text; it knows clauses, not grammar, and skips any constant that it is unsure about. Leaving a constant in place is
+always correct, only slower.
 
 Invariants
  1. The normalised statement means what the statement means, with the values bound: a constant is lifted only where
@@ -34,17 +34,17 @@ from txndb.sql.parse.tokens import CONTINUATION_RE, check_length
 
 
 class Lifted(NamedTuple):
-    """One constant: `kind` is int4, int8, numeric or unknown (a string); `pos` its 1-based position."""
+    """A lifted constant. `kind` is int4, int8, numeric or unknown (a string), and `pos` is its 1-based position."""
 
     kind: str
     value: int | Decimal | str
     pos: int
     end: int
-    """Offset after its last character."""
+    """The offset after the constant's last character."""
 
 
 class Normalized(NamedTuple):
-    """`text` with `literals[i]` in place of parameter `$(first + i)`."""
+    """A normalized statement: parameter `$(first + i)` of `text` stands for `literals[i]`."""
 
     text: str
     first: int
@@ -59,7 +59,7 @@ class Normalized(NamedTuple):
         return tuple(literal.value for literal in self.literals)
 
     def original_position(self, position: int) -> int:
-        """The position in the statement of a position in `text`; 0 stays 0."""
+        """Map a position in `text` to the position in the original statement. 0 stays 0."""
         shift = 0
         for index, literal in enumerate(self.literals):
             at = literal.pos + shift
@@ -115,7 +115,7 @@ _TYPE_WORDS: Final = words(
     """time timestamp interval second current_time current_timestamp localtime localtimestamp extract char character
     varying varchar bit numeric decimal dec float"""
 )
-"""Before a parenthesis whose numbers are part of a type, or EXTRACT's field."""
+"""A parenthesis after one of these words holds type modifiers or the field of EXTRACT."""
 _KNOWN: Final = _STARTS | _SECTIONS | _BEFORE_CONSTANT | _COMPARED | _TYPE_WORDS | {"as"}
 
 
@@ -124,7 +124,7 @@ _BETWEEN_RE: Final = re.compile(r"\s*(?:not\s+)?between\b", re.IGNORECASE)
 
 
 class _Scan:
-    """One pass over a statement. `section` is the clause we are in, `stack` those of the enclosing parentheses."""
+    """One pass over a statement. `section` is the current clause; `stack` has the clauses of enclosing parentheses."""
 
     def __init__(self, sql: str) -> None:
         self.sql = sql
@@ -137,10 +137,10 @@ class _Scan:
         self.in_type = False
         self.parameter_max = 0
         self.lifted: list[tuple[bool, Lifted]] = []
-        """With whether each may be lifted although the statement compares expressions."""
+        """Each constant has a flag that says whether it may be lifted even if the statement compares expressions."""
 
     def run(self) -> bool:
-        """Whether the whole text was understood."""
+        """Scan the text, and return whether all of it was understood."""
         for count, found in enumerate(_TOKEN.finditer(self.sql), 1):
             if not count % limits.STATEMENT_TURN_STEPS:
                 if len(self.lifted) > limits.PARAMETERS_MAX or count > limits.STATEMENT_TOKENS_MAX:
@@ -181,11 +181,11 @@ class _Scan:
             if word not in _STARTS:
                 return False
         elif before == ".":
-            # a part of a dotted name is no clause's word
+            # a part of a dotted name never starts a clause
             self.before = "name"
             return True
         if word in _SECTIONS and before != "as":
-            # EXTRACT's, TRIM's, IS DISTINCT FROM's words only ever close off what may be lifted
+            # the same words inside EXTRACT, TRIM or IS DISTINCT FROM can only prevent lifting, which is safe
             ends = _CLOSED.get(self.section)
             if ends is None or word in ends:
                 self.section = word
@@ -214,7 +214,7 @@ class _Scan:
                 return False
             was_closed = self.section == "closed"
             self.section = self.stack.pop()
-            # `numeric(10,2)[3]`: the bounds are the type's as well
+            # in `numeric(10,2)[3]` the array bounds belong to the type too
             self.in_type = was_closed
         elif mark == "[":
             if self.in_type:
@@ -237,9 +237,9 @@ class _Scan:
             if _BETWEEN_RE.match(self.sql, end):
                 return  # it is compared twice, and may be of another type each time
             if CONTINUATION_RE.match(self.sql, end) or _WORD_RE.match(self.sql, end):
-                return  # it goes on, or a word right behind it would become part of the parameter: 'a'1, $11
+                return  # the string continues, or the next word would merge with the parameter: 'a'1, $11
             if self.intervals and _INTERVAL_RE.match(self.sql, end):
-                return  # its fields say what a number counts
+                return  # the interval's fields determine the unit of a bare number
             text = found[2]
             literal = Lifted("unknown", text.replace("''", "'") if "''" in text else text, start + 1, end)
         else:
@@ -247,8 +247,8 @@ class _Scan:
             if not kind:
                 return
             literal = Lifted(kind, numeric, start + 1, end)
-        apart = self.section in _OPEN_WHEN_COMPARED and _SELECT_LIST.isdisjoint(self.stack)
-        self.lifted.append((apart, literal))
+        always_safe = self.section in _OPEN_WHEN_COMPARED and _SELECT_LIST.isdisjoint(self.stack)
+        self.lifted.append((always_safe, literal))
 
 
 def _number(text: str) -> tuple[str, int | Decimal]:
@@ -268,7 +268,7 @@ def _number(text: str) -> tuple[str, int | Decimal]:
 
 
 _MAKES_TABLE: Final = re.compile(r"\s*SELECT\b.*?\bINTO\b", re.IGNORECASE | re.DOTALL)
-"""SELECT INTO keeps its constants: it is no query."""
+"""SELECT INTO keeps its constants, because it is DDL."""
 
 
 def normalize(sql: str) -> Normalized:
@@ -278,9 +278,9 @@ def normalize(sql: str) -> Normalized:
     if not scan.run() or not scan.lifted or _MAKES_TABLE.match(sql):
         return Normalized(sql, 1, ())
     if scan.compared:
-        literals = [literal for apart, literal in scan.lifted if apart]
+        literals = [literal for always_safe, literal in scan.lifted if always_safe]
     else:
-        literals = [literal for _apart, literal in scan.lifted]
+        literals = [literal for _always_safe, literal in scan.lifted]
     first = scan.parameter_max + 1
     if not literals or first + len(literals) > limits.PARAMETERS_MAX:
         return Normalized(sql, 1, ())

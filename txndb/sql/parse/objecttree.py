@@ -1,5 +1,6 @@
-"""The part of the syntax tree that defines what is no table: schemas, views, sequences, and comments on all of them.
-Read it through `ast`."""
+"""Syntax-tree nodes for objects other than tables, such as schemas, views and sequences, and for comments.
+Import them through `ast`.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +10,7 @@ from txndb.sql.parse.querytree import Expr, Name, Node, Query, Statement, TypeNa
 
 
 class CreateSchema(Statement, frozen=True, eq=False):
-    """`name` None: that of the role in AUTHORIZATION."""
+    """CREATE SCHEMA. If `name` is None, the schema is named after the role in AUTHORIZATION."""
 
     name: str | None
     if_not_exists: bool = False
@@ -41,7 +42,7 @@ class AlterEnum(Statement, frozen=True, eq=False):
 
 
 class CreateView(Statement, frozen=True, eq=False):
-    """`text` is the query's, and begins at offset `start` of the statement."""
+    """CREATE [MATERIALIZED] VIEW. `text` is the query's source, which begins at offset `start` of the statement."""
 
     name: Name
     query: Query
@@ -53,7 +54,7 @@ class CreateView(Statement, frozen=True, eq=False):
     if_not_exists: bool = False
     with_data: bool = True
     options: tuple[tuple[str, str], ...] = ()
-    """Those of WITH (…), and WITH CHECK OPTION as `check_option`."""
+    """The options of WITH (…). WITH CHECK OPTION appears as `check_option`."""
     persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"
 
 
@@ -77,7 +78,7 @@ class Refresh(Statement, frozen=True, eq=False):
 
 
 class SequenceOptions(Node, frozen=True, eq=False):
-    """None: not said. `owner` ("none",) is OWNED BY NONE; `restart` "START": RESTART without a number."""
+    """Sequence options; None means not given. `owner` ("none",) is OWNED BY NONE; `restart` "START" a bare RESTART."""
 
     type: TypeName | None = None
     increment: int | None = None
@@ -91,7 +92,7 @@ class SequenceOptions(Node, frozen=True, eq=False):
     owner: tuple[str, ...] | None = None
     restart: int | Lit["START"] | None = None
     name: Name | None = None
-    """SEQUENCE NAME, of an identity column."""
+    """The SEQUENCE NAME option of an identity column."""
 
 
 class CreateSequence(Statement, frozen=True, eq=False):
@@ -108,7 +109,7 @@ class AlterSequence(Statement, frozen=True, eq=False):
 
 
 class Rename(Statement, frozen=True, eq=False):
-    """ALTER … RENAME TO of what is no table; `schema`: ALTER … SET SCHEMA, of tables too."""
+    """ALTER … RENAME TO for objects other than tables, or with `schema` ALTER … SET SCHEMA, also for tables."""
 
     kind: Lit["TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "SCHEMA", "TYPE", "DOMAIN"]
     name: Name
@@ -127,7 +128,7 @@ class Owner(Statement, frozen=True, eq=False):
 
 
 class Comment(Statement, frozen=True, eq=False):
-    """COMMENT ON; `on` is the table of a constraint. `text` None takes it away."""
+    """COMMENT ON. `on` is the table of a constraint. A `text` of None removes the comment."""
 
     kind: str
     name: Name
@@ -144,7 +145,7 @@ class CreateStatistics(Statement, frozen=True, eq=False):
 
 
 class ChangeStatistics(Statement, frozen=True, eq=False):
-    """`verb`: RENAME, OWNER, SET, COMMENT or DROP."""
+    """A statement on statistics objects. `verb` is RENAME, OWNER, SET, COMMENT or DROP."""
 
     names: tuple[Name, ...]
     verb: str

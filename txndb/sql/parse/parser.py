@@ -1,7 +1,8 @@
-"""`parse`: a string of statements to syntax trees.
+"""The entry point of the parser: `parse` turns a string of statements into syntax trees.
 
-What is PostgreSQL's but not ours is refused by its first words before the grammar sees it, so that the error names
-the construct (`CREATE VIEW is not supported yet`), and inside a statement by the grammar's `unsupported_*` rules.
+A PostgreSQL statement that txndb does not support is rejected by its first words before the grammar sees it, so that
+the error names the construct (`CREATE RULE is not supported yet`). Unsupported clauses inside a statement are rejected
+by the grammar's `unsupported_*` rules.
 
 Invariants
  1. Nothing but SqlError and FeatureNotSupportedError leaves `parse`, whatever the text.
@@ -20,8 +21,8 @@ from txndb import limits
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast, lalr
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.actions.index import ACTIONS
-from txndb.sql.parse.actions.reading import Reading
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.precedence import too_deep
 from txndb.sql.parse.tokens import Token, check_length, syntax_error, tokenize
@@ -45,7 +46,7 @@ _OBJECTS: Final = words(
     language large materialized operator owned policy procedural procedure publication recursive role routine rule
     schema sequence server statistics subscription system tablespace text transform trigger trusted type user view"""
 )
-_WITHOUT_RIGHTS: Final = words("language tablespace large foreign parameter")
+_UNSUPPORTED_GRANT_KINDS: Final = words("language tablespace large foreign parameter")
 _ATOMIC: Final = re.compile("atomic", re.IGNORECASE)
 _ROUTINES: Final = words("function procedure routine trigger constraint domain aggregate statistics")
 _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
@@ -53,7 +54,7 @@ _CREATE_PREFIXES: Final = words("or replace temp temporary local global")
 
 @cache
 def _parser() -> lalr.Parser:
-    """The one parser, made at its first use: about 20 ms."""
+    """Return the shared parser. It is built on first use, which takes about 20 ms."""
     return lalr.Parser(lalr.load(), ACTIONS)
 
 
@@ -76,7 +77,7 @@ def parse(sql: str) -> list[ast.Statement]:
 
 
 def _with_atomic_bodies(sql: str, tokens: list[Token]) -> list[Token]:
-    """What stands between BEGIN ATOMIC and its END as one string: its semicolons end no statement."""
+    """Turn the text between BEGIN ATOMIC and its END into one string token, so that its semicolons end no statement."""
     made: list[Token] = []
     open_ends = 0
     for token in tokens:
@@ -92,7 +93,7 @@ def _with_atomic_bodies(sql: str, tokens: list[Token]) -> list[Token]:
 
 
 def parse_one(sql: str) -> ast.Statement:
-    """The only statement of `sql`. Two are PostgreSQL's error of the extended protocol; none is an empty query."""
+    """Parse exactly one statement. Several raise PostgreSQL's extended-protocol error, and none a syntax error."""
     statements = parse(sql)
     if len(statements) != 1:
         if statements:
@@ -102,29 +103,29 @@ def parse_one(sql: str) -> ast.Statement:
 
 
 def _statement(sql: str, tokens: list[Token]) -> ast.Statement:
-    _refuse(tokens)
+    _reject_unsupported_statement(tokens)
     if tokens[0].kind == "CREATE":
         tokens = _with_aggregate_arguments(tokens)
-    reading = Reading(sql)
+    ctx = ParseContext(sql)
     try:
-        tree = _parser().parse(sql, tokens, reading)
+        tree = _parser().parse(sql, tokens, ctx)
     except SqlError as error:
-        _refuse_clause(tokens, error)
+        _reject_unsupported_clause(tokens, error)
         raise
     assert isinstance(tree, ast.Statement), "the start rule is a statement"
-    for chain in reading.set_operations:
+    for chain in ctx.set_operations:
         msgspec.structs.force_setattr(chain, "operands", tuple(chain.operands))
-    tree = _made_table(tree)
+    tree = _rewrite_select_into(tree)
     if len(tokens) > limits.STATEMENT_DEPTH_MAX:
         check_depth(tree)
-    # the parentheses around a query are the statement's too
+    # the span includes any parentheses around a query
     msgspec.structs.force_setattr(tree, "pos", tokens[0].start + 1)
     msgspec.structs.force_setattr(tree, "end", tokens[-2].end)
     return tree
 
 
 def _with_aggregate_arguments(tokens: list[Token]) -> list[Token]:
-    """The old form of CREATE AGGREGATE has BASETYPE among its options, which one token ahead look like arguments."""
+    """Insert `(*)` into old-style CREATE AGGREGATE, whose options look like arguments with one token of look-ahead."""
     kinds = [token.kind for token in tokens[:12]]
     if kinds[3 if kinds[1:3] == ["OR", "REPLACE"] else 1] != "AGGREGATE" or "LPAR" not in kinds:
         return tokens
@@ -135,8 +136,8 @@ def _with_aggregate_arguments(tokens: list[Token]) -> list[Token]:
     return [*tokens[:at], *none, *tokens[at:]]
 
 
-def _made_table(tree: ast.Statement) -> ast.Statement:
-    """SELECT … INTO is CREATE TABLE … AS."""
+def _rewrite_select_into(tree: ast.Statement) -> ast.Statement:
+    """Rewrite SELECT … INTO as CREATE TABLE … AS."""
     if not isinstance(tree, ast.Query) or not isinstance(tree.body, ast.Select) or tree.body.into is None:
         return tree
     into = tree.body.into
@@ -145,7 +146,7 @@ def _made_table(tree: ast.Statement) -> ast.Statement:
 
 
 def check_depth(tree: ast.Node) -> None:
-    """Refuse a tree deeper than the bound with 54001, without recursion."""
+    """Raise 54001 if a tree is deeper than the limit. The check does not recurse."""
     stack: list[tuple[object, int]] = [(tree, 1)]
     seen = 0
     while stack:
@@ -164,8 +165,8 @@ def check_depth(tree: ast.Node) -> None:
                     stack.append((child, depth + 1))
 
 
-def _refuse(tokens: list[Token]) -> None:
-    """Raise 0A000 for a statement of PostgreSQL's that txndb does not have, known by its first words."""
+def _reject_unsupported_statement(tokens: list[Token]) -> None:
+    """Raise 0A000 if the first words show a PostgreSQL statement that txndb does not support."""
     first = tokens[0]
     word = first.value
     if first.kind not in ("IDENT", "GRANT", "DO", "CLUSTER", "CREATE", "DROP", "ALTER"):
@@ -201,17 +202,17 @@ _UNSUPPORTED_ACTIONS: Final = frozenset(
         *("attach", "detach", "replica", "force", "of", "not"),
     )
 )
-"""What may follow the table of an ALTER TABLE in PostgreSQL and not here."""
+"""These words start ALTER TABLE actions of which PostgreSQL has forms that txndb does not support."""
 
 
-def _beside_split(tokens: list[Token], at: Token) -> bool:
-    """Whether `at` is where another action of an ALTER TABLE begins beside SPLIT AT, or SPLIT AT beside another."""
+def _is_mixed_with_split(tokens: list[Token], at: Token) -> bool:
+    """Whether `at` begins a further action in an ALTER TABLE that also has SPLIT AT."""
     before = tokens[max(tokens.index(at) - 1, 0)]
     return before.kind == "COMMA" and any(t.value.lower() == "split" for t in tokens)
 
 
-def _refuse_clause(tokens: list[Token], error: SqlError) -> None:
-    """Raise 0A000 instead of a syntax error at a clause of PostgreSQL's that txndb does not have."""
+def _reject_unsupported_clause(tokens: list[Token], error: SqlError) -> None:
+    """Raise 0A000 instead of a syntax error at a PostgreSQL clause that txndb does not support."""
     first = tokens[0].value
     at = next((t for t in tokens if t.start + 1 == error.position), tokens[-1])
     second = tokens[1].value if len(tokens) > 1 else ""
@@ -229,10 +230,10 @@ def _refuse_clause(tokens: list[Token], error: SqlError) -> None:
     elif first == "copy" and any(t.value == "program" for t in tokens):
         what = "COPY with a file or a program on the server"
     elif first in ("grant", "revoke") and (
-        kinds := _WITHOUT_RIGHTS & {at.value, tokens[tokens.index(at) - 1].value}
+        kinds := _UNSUPPORTED_GRANT_KINDS & {at.value, tokens[tokens.index(at) - 1].value}
     ):
         what = f"{first.upper()} … ON {min(kinds).upper()}"
-    elif first == "alter" and at.start and _beside_split(tokens, at):
+    elif first == "alter" and at.start and _is_mixed_with_split(tokens, at):
         what = "SPLIT AT with other actions"
     elif first in ("update", "delete") and at.value == "of":
         what = "WHERE CURRENT OF"

@@ -11,7 +11,7 @@ class PartitionBy(Node, frozen=True, eq=False):
 
 
 class ForValues(Node, frozen=True, eq=False):
-    """`strategy` "": DEFAULT. `values` are those of IN, or of FROM."""
+    """A partition bound. An empty `strategy` means DEFAULT. `values` is the list after IN or FROM."""
 
     strategy: str
     values: tuple[Expr, ...] = ()

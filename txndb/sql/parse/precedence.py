@@ -83,7 +83,7 @@ def infix(op: str, pos: int) -> Infix:
 
 
 def resolve(items: list[Item], fail: Callable[[int | None], SqlError]) -> ast.Expr:
-    """The tree of a chain. `fail(pos)` makes the syntax error at the token at `pos`; None: what follows the chain."""
+    """Build the tree of a chain. `fail(pos)` makes a syntax error at `pos`, or after the chain if `pos` is None."""
     if len(items) == 3:
         # the commonest chain, `a = b`, without the climb
         left, op, right = items
@@ -112,7 +112,7 @@ class _Climb:
         return item.pos
 
     def expression(self, level_min: int) -> ast.Expr:
-        """Everything from here whose operators bind at least as tightly as `level_min`."""
+        """Parse the longest expression whose operators bind at least as tightly as `level_min`."""
         left = self._operand()
         items = self.items
         while self.at < len(items):
@@ -209,7 +209,7 @@ def _prefix(op: Prefix, argument: ast.Expr) -> ast.Expr:
 
 
 def number(value: int | Decimal, pos: int) -> ast.Literal:
-    """The constant of a number: `integer` if it is whole, was written so, and fits a bigint."""
+    """Make the literal for a number. Its kind is `integer` if it was written as an integer and fits a bigint."""
     if isinstance(value, Decimal) and value.as_tuple().exponent == 0 and -(2**63) <= value < 2**63:
         value = int(value)
     if isinstance(value, int):

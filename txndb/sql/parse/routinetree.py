@@ -9,7 +9,7 @@ from txndb.sql.parse import ast
 
 
 class TypeOfColumn(ast.Node, frozen=True, eq=False):
-    """`table.column%TYPE`; in PL/pgSQL of a variable too."""
+    """`table.column%TYPE`, or in PL/pgSQL also `variable%TYPE`."""
 
     parts: tuple[str, ...]
 
@@ -24,7 +24,7 @@ class Formal(ast.Node, frozen=True, eq=False):
 
 
 class RoutineOption(ast.Node, frozen=True, eq=False):
-    """LANGUAGE, STRICT, SET and their like. The value of "set" is (name, values): () resets, None is FROM CURRENT."""
+    """An option such as LANGUAGE or STRICT. The value of "set" is (name, values): () resets, None is FROM CURRENT."""
 
     name: str
     value: Any
@@ -48,14 +48,14 @@ class CreateRoutine(ast.Statement, frozen=True, eq=False):
 
 
 class Signature(ast.Node, frozen=True, eq=False):
-    """A routine as ALTER and DROP name it; `formals` None: the only one of its name."""
+    """A routine as ALTER and DROP name it. If `formals` is None, the name must be unique."""
 
     name: ast.Name
     formals: tuple[Formal, ...] | None
 
 
 class CreateAggregate(ast.Statement, frozen=True, eq=False):
-    """In an option the name of a function is a `TypeName` too."""
+    """CREATE AGGREGATE. A function name in an option is parsed as a `TypeName`."""
 
     signature: Signature
     options: tuple[RoutineOption, ...]
@@ -63,7 +63,7 @@ class CreateAggregate(ast.Statement, frozen=True, eq=False):
 
 
 class AlterRoutine(ast.Statement, frozen=True, eq=False):
-    """Beside the options of CREATE there are "name", "schema", "owner" and "comment"."""
+    """ALTER of a routine. It has the options of CREATE, and also "name", "schema", "owner" and "comment"."""
 
     kind: str
     signature: Signature
@@ -87,7 +87,7 @@ class Do(ast.Statement, frozen=True, eq=False):
 
 
 class CreateTrigger(ast.Statement, frozen=True, eq=False, kw_only=True):
-    """`timing`: BEFORE, AFTER or INSTEAD. `transitions`: ("old" or "new", the table's name) each."""
+    """CREATE TRIGGER. `timing` is BEFORE, AFTER or INSTEAD. Each transition is ("old" or "new", the table's name)."""
 
     name: str
     table: ast.Name
@@ -111,7 +111,7 @@ class DropTrigger(ast.Statement, frozen=True, eq=False):
 
 
 class AlterTrigger(ast.Statement, frozen=True, eq=False):
-    """RENAME TO `new`, or else COMMENT ON."""
+    """ALTER TRIGGER … RENAME TO `new`, or COMMENT ON TRIGGER if `new` is None."""
 
     name: str
     table: ast.Name
@@ -120,7 +120,7 @@ class AlterTrigger(ast.Statement, frozen=True, eq=False):
 
 
 class EnableTrigger(ast.AlterAction, frozen=True, eq=False):
-    """`state` is a letter of pg_trigger.tgenabled; `name` None: all."""
+    """ENABLE or DISABLE TRIGGER. `state` is a letter of pg_trigger.tgenabled. A `name` of None means all triggers."""
 
     name: str | None
     state: str
@@ -161,7 +161,7 @@ class AlterView(ast.Statement, frozen=True, eq=False):
 
 
 class WithPart(ast.Expr, frozen=True, eq=False):
-    """What a variable is after `target := value`, where the target is an element or a field of it."""
+    """The value of a variable after `target := value`, where the target is one of its elements or fields."""
 
     target: ast.Expr
     value: ast.Expr

@@ -1,7 +1,7 @@
 """The LALR(1) tables of the grammar as values, and as the file `grammar.tables` beside it.
 
-What the driver (`lalr`) runs on and the builder (`build`) computes; neither needs the other. The file carries the
-digest of the grammar it was made from, so that stale tables are seen.
+The builder (`build`) computes the tables and the driver (`lalr`) runs on them; neither needs the other. The file
+carries a hash of the grammar that it was built from, so that stale tables are detected.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class Rule(NamedTuple):
     origin: str
     size: int
     action: str
-    """"" passes the single kept child through."""
+    """The name of the action. An empty name passes the only child through."""
     keep: tuple[int, ...] | None
     """Indices of the children to pass, -1 for an absent optional; None: all of them."""
 
@@ -36,33 +36,35 @@ class Tables(NamedTuple):
     gotos: tuple[dict[str, int], ...]
 
 
-def digest(grammar: str) -> str:
+def grammar_hash(grammar: str) -> str:
     return hashlib.sha256(grammar.encode()).hexdigest()
 
 
-def decode(kept: dict[str, Any]) -> Tables:
-    """The tables of what `encode` wrote, decompressed and parsed."""
-    rows = [{sys.intern(k): v for k, v in row.items()} for row in kept["rows"]]
-    rules = tuple(Rule(sys.intern(o), n, a, None if k is None else tuple(k)) for o, n, a, k in kept["rules"])
-    actions = tuple(rows[i] for i in kept["actions"])
-    gotos = tuple(rows[i] for i in kept["gotos"])
-    return Tables(kept["start"], kept["end"], rules, actions, gotos)
+def decode(stored: dict[str, Any]) -> Tables:
+    """Rebuild the tables from the output of `encode`, after it was decompressed and parsed as JSON."""
+    rows = [{sys.intern(k): v for k, v in row.items()} for row in stored["rows"]]
+    rules = tuple(
+        Rule(sys.intern(o), n, a, None if k is None else tuple(k)) for o, n, a, k in stored["rules"]
+    )
+    actions = tuple(rows[i] for i in stored["actions"])
+    gotos = tuple(rows[i] for i in stored["gotos"])
+    return Tables(stored["start"], stored["end"], rules, actions, gotos)
 
 
 def encode(grammar: str, tables: Tables) -> bytes:
-    """The content of `grammar.tables`; equal rows, of which there are many, are kept once."""
+    """Return the content of `grammar.tables`. Many rows are equal, and each is stored once."""
     rows: dict[str, int] = {}
 
     def row_id(row: dict[str, int]) -> int:
         return rows.setdefault(json.dumps(row, sort_keys=True), len(rows))
 
-    kept = {
-        "digest": digest(grammar),
+    stored = {
+        "digest": grammar_hash(grammar),
         "start": tables.start,
         "end": tables.end,
         "rules": tables.rules,
         "actions": [row_id(row) for row in tables.actions],
         "gotos": [row_id(row) for row in tables.gotos],
     }
-    kept["rows"] = [json.loads(row) for row in rows]
-    return zlib.compress(json.dumps(kept, separators=(",", ":")).encode(), 9)
+    stored["rows"] = [json.loads(row) for row in rows]
+    return zlib.compress(json.dumps(stored, separators=(",", ":")).encode(), 9)

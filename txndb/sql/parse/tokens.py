@@ -1,11 +1,11 @@
 """The tokenizer: SQL text to tokens by PostgreSQL's lexical rules (manual 4.1 "Lexical Structure").
 
-One regular expression finds the ordinary tokens; what a regular expression cannot count (nested comments, dollar
-quotes, escapes) is finished by hand. `tokenize` is the parser's: no trivia, errors raised. `scan` is the editor's:
-every character belongs to exactly one token, nothing is an error (an unfinished string is a token `INCOMPLETE`).
+One regular expression finds the ordinary tokens; nested comments, dollar quotes and escapes are scanned by hand.
+`tokenize` serves the parser: it drops white space and comments, and raises errors. `scan` serves the editor: every
+character belongs to exactly one token, and nothing is an error (an unfinished string is a token `INCOMPLETE`).
 
 Invariants
- 1. `sql[token.start:token.end]` is the token's text; tokens do not overlap and rise.
+ 1. `sql[token.start:token.end]` is the token's text; tokens are in order and do not overlap.
  2. `"".join(sql[t.start:t.end] for t in scan(sql)) == sql`.
  3. Unquoted identifiers are folded to lower case in ASCII only and cut at 63 bytes, as PostgreSQL does.
 
@@ -30,7 +30,7 @@ IDENTIFIER_BYTES_MAX: Final = 63
 
 
 class Token(NamedTuple):
-    """`value`: the folded word, the decoded string, the digits, the operator. Offsets count characters from 0."""
+    """A token. `value` is the folded word, decoded string, digits or operator. Offsets count characters from 0."""
 
     kind: str
     value: str
@@ -49,7 +49,7 @@ _MASTER: Final = re.compile(
     | (::|:=|:|\.\.|\.)                                # 7 dots and colons
     | ((?:[-+*<>=~!@\#%^&|`?]|/(?!\*))+)               # 8 operator
     | (\Z)                                             # 9 end
-    | (.)                                              # 10 what needs a hand: prefixed strings, $tag$, comments, errors
+    | (.)                                              # 10 scanned by hand: prefixed strings, $tag$, comments, errors
     )""",
     re.VERBOSE | re.DOTALL,
 )
@@ -106,7 +106,7 @@ def fold(word: str) -> str:
 
 def truncate_identifier(name: str) -> str:
     """Cut a name at 63 bytes of UTF-8, never inside a character."""
-    if len(name) <= 15:  # cannot exceed the bound whatever the characters are
+    if len(name) <= 15:  # cannot exceed the limit whatever the characters are
         return name
     encoded = name.encode("utf-8", "surrogatepass")
     if len(encoded) <= IDENTIFIER_BYTES_MAX:
@@ -126,7 +126,7 @@ def near_error(what: str, sql: str, start: int, end: int, state: str = "42601") 
 
 
 def with_strings(sql: str, texts: Mapping[int, str]) -> str:
-    """`sql` with these texts in place of the strings at these positions, which count from 1."""
+    """Replace the string literals at the 1-based positions in `texts` with the corresponding SQL text."""
     for token in reversed(tokenize(sql)) if texts else ():
         if token.kind == "STRING" and token.start + 1 in texts:
             sql = sql[: token.start] + texts[token.start + 1] + sql[token.end :]
@@ -134,7 +134,7 @@ def with_strings(sql: str, texts: Mapping[int, str]) -> str:
 
 
 def end_before(tokens: list[Token], offset: int) -> int:
-    """Where the last token before an offset ends: what is put there is in no comment."""
+    """Return the end of the last token before `offset`. Text inserted there cannot fall inside a comment."""
     return max(token.end for token in tokens if token.start < offset)
 
 
@@ -142,7 +142,7 @@ _PLAIN_TOKENS: Final = re.compile(
     r"""(?:\s*+(?>[\d.]+[eE][+-]\d+|[\w.]++(?![$'&])|\$\d+|[(),;\[\]]|(?:[+*<>=~!@#%^|?:]|-(?!-)|/(?!\*))+"""
     r"""|(?:'[^']*+')++(?!\s*['-])|(?:"[^"]*+")++)){1000}"""
 )
-"""A thousand tokens of the common kinds, or more: it takes some adjacent tokens for one, and never one for two."""
+"""This matches at least 1,000 common tokens: it may count adjacent tokens as one, but never one token as two."""
 
 
 def _too_many_tokens() -> SqlError:
@@ -213,7 +213,7 @@ def tokenize(sql: str) -> list[Token]:
         elif group == 10 and (end := _skip_comment(sql, start)) > start:
             pass
         else:
-            token = _other(sql, group, start, end)
+            token = _uncommon_token(sql, group, start, end)
             add(token)
             end = token.end
         at = end
@@ -252,8 +252,8 @@ def _string(sql: str, start: int, end: int) -> Token:
     return Token("STRING", value, start, end)
 
 
-def _other(sql: str, group: int, start: int, end: int) -> Token:
-    """The rarer tokens, by the group of the master expression that found them."""
+def _uncommon_token(sql: str, group: int, start: int, end: int) -> Token:
+    """Build a less common token, given the group of the master expression that matched it."""
     text = sql[start:end]
     if group == 8:
         return _operator(text, start)
@@ -267,7 +267,7 @@ def _other(sql: str, group: int, start: int, end: int) -> Token:
         return Token("IDENT", truncate_identifier(text[1:-1].replace('""', '"')), start, end)
     if group == 6:
         return _parameter(sql, text, start - 1, end)
-    return _by_hand(sql, start)
+    return _special_string(sql, start)
 
 
 def _operator(text: str, start: int) -> Token:
@@ -278,7 +278,7 @@ def _operator(text: str, start: int) -> Token:
         text = text[:cut]
     if len(text) > 1 and text[-1] in "+-" and _SPECIAL_OPERATOR_CHARS.isdisjoint(text):
         text = text.rstrip("+-") or text[0]
-        # "=-": one token of what is before the signs; "+-": the first sign alone
+        # "=-" yields the part before the signs; "+-" yields only the first sign
     kind, value = _OPERATORS.get(text, ("OP", text))
     return Token(kind, value, start, start + len(text))
 
@@ -301,8 +301,8 @@ def _parameter(sql: str, digits: str, start: int, end: int) -> Token:
     return Token("PARAM", digits, start, end)
 
 
-def _by_hand(sql: str, start: int) -> Token:
-    """Strings with a prefix, dollar quotes and what is no token at all."""
+def _special_string(sql: str, start: int) -> Token:
+    """Scan a prefixed or dollar-quoted string, or raise the error for text that is not a token."""
     first = sql[start]
     if first == "'":
         raise near_error("unterminated quoted string", sql, start, len(sql))
@@ -475,7 +475,7 @@ def _scan_one(sql: str, at: int) -> Token:
             return Token(_PUNCTUATION[found[2]], found[2], start, end)
         if group == 4:
             return _string(sql, start, end)
-        return _other(sql, group, start, end)
+        return _uncommon_token(sql, group, start, end)
     except SqlError as error:
         if error.message.startswith("unterminated"):
             return Token("INCOMPLETE", "string", at, len(sql))

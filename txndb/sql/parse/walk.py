@@ -26,7 +26,7 @@ def nodes_in(tree: object) -> Iterator[ast.Node]:
 
 
 def rebuilt(tree: N, change: Callable[[ast.Node], ast.Node]) -> N:
-    """The tree with what `change` makes of each node, from the top down."""
+    """Return a copy of the tree with `change` applied to each node, from the top down."""
     if isinstance(tree, tuple):
         return cast(N, tuple(rebuilt(item, change) for item in tree))
     if not isinstance(tree, ast.Node):

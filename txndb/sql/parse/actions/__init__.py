@@ -1,5 +1,5 @@
-"""What builds the syntax tree: a function for each alias of the grammar, in a module for each subject.
+"""The parser actions build the syntax tree: one function per alias of the grammar, one module per subject.
 
-An action is called with the `Reading`, the rule's position and its kept children; tokens are `Token`s, lists are
-lists. A new module is named in `index.py`.
+An action is called with the `ParseContext`, the rule's position and the children that the grammar does not filter out.
+Tokens are passed as `Token`s and lists as lists. A new module must be added to `index.py`.
 """

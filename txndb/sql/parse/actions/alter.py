@@ -6,15 +6,15 @@ from typing import Any, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
+from txndb.sql.parse.actions.context import ParseContext, unsupported
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.queries import Row
-from txndb.sql.parse.actions.reading import Reading, unsupported
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
 from txndb.sql.parse.tokens import Token
 
 
 def alter_table(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     if_exists: bool | None,
     table: ast.Name,
@@ -24,75 +24,75 @@ def alter_table(
     for action in actions:
         renames = isinstance(action, ast.RenameTable | ast.RenameColumn | ast.RenameConstraint)
         if isinstance(action, ast.Attach) and (action.bound is None) != (kind == "INDEX"):
-            raise reading.fail(None)
+            raise ctx.fail(None)
         if ((renames or isinstance(action, ast.Attach | ast.Detach)) and len(actions) > 1) or (
             kind == "INDEX" and not isinstance(action, ast.RenameTable | ast.NoAction | ast.Attach)
         ):
-            raise reading.fail(action.pos)
+            raise ctx.fail(action.pos)
     return ast.AlterTable(table, tuple(actions), bool(if_exists), kind, pos=pos)
 
 
 def alter_index(
-    reading: Reading, pos: int, if_exists: bool | None, table: ast.Name, actions: list[ast.AlterAction]
+    ctx: ParseContext, pos: int, if_exists: bool | None, table: ast.Name, actions: list[ast.AlterAction]
 ) -> ast.AlterTable:
-    return alter_table(reading, pos, if_exists, table, actions, "INDEX")
+    return alter_table(ctx, pos, if_exists, table, actions, "INDEX")
 
 
 def split_table(
-    reading: Reading, pos: int, if_exists: bool | None, table: ast.Name, rows: list[Row], kind: Any = "TABLE"
+    ctx: ParseContext, pos: int, if_exists: bool | None, table: ast.Name, rows: list[Row], kind: Any = "TABLE"
 ) -> ast.AlterTable:
     action = ast.SplitAt(tuple(tuple(row) for row in rows), pos=pos)
     return ast.AlterTable(table, (action,), bool(if_exists), kind, pos=pos)
 
 
 def split_index(
-    reading: Reading, pos: int, if_exists: bool | None, table: ast.Name, rows: list[Row]
+    ctx: ParseContext, pos: int, if_exists: bool | None, table: ast.Name, rows: list[Row]
 ) -> ast.AlterTable:
-    return split_table(reading, pos, if_exists, table, rows, "INDEX")
+    return split_table(ctx, pos, if_exists, table, rows, "INDEX")
 
 
-def add_column(reading: Reading, pos: int, column: ast.ColumnDef) -> ast.AlterAction:
+def add_column(ctx: ParseContext, pos: int, column: ast.ColumnDef) -> ast.AlterAction:
     return ast.AddColumn(column, pos=pos)
 
 
-def add_column_if(reading: Reading, pos: int, _if: bool, column: ast.ColumnDef) -> ast.AlterAction:
+def add_column_if(ctx: ParseContext, pos: int, _if: bool, column: ast.ColumnDef) -> ast.AlterAction:
     return ast.AddColumn(column, True, pos=pos)
 
 
-def add_constraint(reading: Reading, pos: int, constraints: list[ast.Constraint]) -> ast.AlterAction:
+def add_constraint(ctx: ParseContext, pos: int, constraints: list[ast.Constraint]) -> ast.AlterAction:
     return ast.AddConstraint(constraints[0], pos=pos)
 
 
 def drop_column(
-    reading: Reading, pos: int, if_exists: bool | None, name: Token, cascade: bool | None
+    ctx: ParseContext, pos: int, if_exists: bool | None, name: Token, cascade: bool | None
 ) -> ast.AlterAction:
     return ast.DropColumn(name.value, bool(if_exists), bool(cascade), pos=pos)
 
 
 def drop_constraint(
-    reading: Reading, pos: int, if_exists: bool | None, name: Token, cascade: bool | None
+    ctx: ParseContext, pos: int, if_exists: bool | None, name: Token, cascade: bool | None
 ) -> ast.AlterAction:
     return ast.DropConstraint(name.value, bool(if_exists), bool(cascade), pos=pos)
 
 
-def set_default(reading: Reading, pos: int, column: Token, expr: ast.Expr) -> ast.AlterAction:
+def set_default(ctx: ParseContext, pos: int, column: Token, expr: ast.Expr) -> ast.AlterAction:
     return ast.SetDefault(column.value, expr, pos=pos)
 
 
-def drop_default(reading: Reading, pos: int, column: Token) -> ast.AlterAction:
+def drop_default(ctx: ParseContext, pos: int, column: Token) -> ast.AlterAction:
     return ast.SetDefault(column.value, None, pos=pos)
 
 
-def set_not_null(reading: Reading, pos: int, column: Token) -> ast.AlterAction:
+def set_not_null(ctx: ParseContext, pos: int, column: Token) -> ast.AlterAction:
     return ast.SetNotNull(column.value, True, pos=pos)
 
 
-def drop_not_null(reading: Reading, pos: int, column: Token) -> ast.AlterAction:
+def drop_not_null(ctx: ParseContext, pos: int, column: Token) -> ast.AlterAction:
     return ast.SetNotNull(column.value, False, pos=pos)
 
 
 def set_type(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     column: Token,
     type_: ast.TypeName,
@@ -103,66 +103,68 @@ def set_type(
 
 
 def add_identity(
-    reading: Reading, pos: int, column: Token, always: bool, options: list[dict[str, Any]] | None
+    ctx: ParseContext, pos: int, column: Token, always: bool, options: list[dict[str, Any]] | None
 ) -> ast.AlterAction:
-    given = sequence_definition(reading, pos, options) if options else None
+    given = sequence_definition(ctx, pos, options) if options else None
     return ast.SetIdentity(column.value, "a" if always else "d", add=True, options=given, pos=pos)
 
 
-def identity_when(reading: Reading, pos: int, always: bool) -> dict[str, Any]:
+def identity_when(ctx: ParseContext, pos: int, always: bool) -> dict[str, Any]:
     return {"identity": "a" if always else "d", "pos": pos}
 
 
-def set_identity(reading: Reading, pos: int, column: Token, changes: list[dict[str, Any]]) -> ast.AlterAction:
+def set_identity(
+    ctx: ParseContext, pos: int, column: Token, changes: list[dict[str, Any]]
+) -> ast.AlterAction:
     kinds = [change["identity"] for change in changes if "identity" in change]
     if len(kinds) > 1:
         raise sql_error("42601", "conflicting or redundant options", position=changes[-1]["pos"])
     options = [change for change in changes if "identity" not in change]
-    given = sequence_definition(reading, pos, options) if options else None
+    given = sequence_definition(ctx, pos, options) if options else None
     return ast.SetIdentity(column.value, kinds[0] if kinds else None, options=given, pos=pos)
 
 
-def drop_identity(reading: Reading, pos: int, column: Token, if_exists: bool | None) -> ast.AlterAction:
+def drop_identity(ctx: ParseContext, pos: int, column: Token, if_exists: bool | None) -> ast.AlterAction:
     return ast.SetIdentity(column.value, "", if_exists=bool(if_exists), pos=pos)
 
 
-def drop_expression(reading: Reading, pos: int, column: Token, if_exists: bool | None) -> ast.AlterAction:
+def drop_expression(ctx: ParseContext, pos: int, column: Token, if_exists: bool | None) -> ast.AlterAction:
     return ast.DropExpression(column.value, bool(if_exists), pos=pos)
 
 
-def no_action(reading: Reading, pos: int, column: Token, _value: object) -> ast.AlterAction:
+def no_action(ctx: ParseContext, pos: int, column: Token, _value: object) -> ast.AlterAction:
     return ast.NoAction(column.value, pos=pos)
 
 
-def unsupported_able(reading: Reading, pos: int, *_: object) -> NoReturn:
+def unsupported_able(ctx: ParseContext, pos: int, *_: object) -> NoReturn:
     unsupported("rules of tables are", pos)
 
 
-def replica_identity(reading: Reading, pos: int, *_: object) -> None:
+def replica_identity(ctx: ParseContext, pos: int, *_: object) -> None:
     return None
 
 
-def no_table_action(reading: Reading, pos: int, *_: object) -> ast.AlterAction:
+def no_table_action(ctx: ParseContext, pos: int, *_: object) -> ast.AlterAction:
     return ast.NoAction(None, pos=pos)
 
 
 def alter_constraint(
-    reading: Reading, pos: int, name: Token, attributes: list[Attribute] | None
+    ctx: ParseContext, pos: int, name: Token, attributes: list[Attribute] | None
 ) -> ast.AlterAction:
     return ast.AlterConstraint(name.value, deferral_of(attributes or []), pos=pos)
 
 
-def validate_constraint(reading: Reading, pos: int, name: Token) -> ast.AlterAction:
+def validate_constraint(ctx: ParseContext, pos: int, name: Token) -> ast.AlterAction:
     return ast.ValidateConstraint(name.value, pos=pos)
 
 
-def rename_column(reading: Reading, pos: int, old: Token, new: Token) -> ast.AlterAction:
+def rename_column(ctx: ParseContext, pos: int, old: Token, new: Token) -> ast.AlterAction:
     return ast.RenameColumn(old.value, new.value, pos=pos)
 
 
-def rename_constraint(reading: Reading, pos: int, old: Token, new: Token) -> ast.AlterAction:
+def rename_constraint(ctx: ParseContext, pos: int, old: Token, new: Token) -> ast.AlterAction:
     return ast.RenameConstraint(old.value, new.value, pos=pos)
 
 
-def rename_table(reading: Reading, pos: int, new: Token) -> ast.AlterAction:
+def rename_table(ctx: ParseContext, pos: int, new: Token) -> ast.AlterAction:
     return ast.RenameTable(new.value, pos=pos)

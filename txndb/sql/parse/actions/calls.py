@@ -8,7 +8,7 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast, precedence
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.precedence import Item
 from txndb.sql.parse.tokens import Token
 
@@ -16,7 +16,7 @@ _TRIMS: Final = {"both": "btrim", "leading": "ltrim", "trailing": "rtrim", None:
 
 
 def function_call(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     call: ast.FunctionCall,
     within: list[ast.SortKey] | None,
@@ -31,12 +31,12 @@ def function_call(
     return msgspec.structs.replace(call, filter=filter_, over=over, within=tuple(within or ()))
 
 
-def window_name(reading: Reading, pos: int, name: Token) -> ast.WindowSpec:
+def window_name(ctx: ParseContext, pos: int, name: Token) -> ast.WindowSpec:
     return ast.WindowSpec(name.value, named=True, pos=name.start + 1)
 
 
 def window_spec(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     base: Token | None,
     partition: list[ast.Expr] | None,
@@ -47,80 +47,80 @@ def window_spec(
     return ast.WindowSpec(name, tuple(partition or ()), tuple(order_by or ()), frame, pos=pos)
 
 
-def named_window(reading: Reading, pos: int, name: Token, spec: ast.WindowSpec) -> ast.NamedWindow:
+def named_window(ctx: ParseContext, pos: int, name: Token, spec: ast.WindowSpec) -> ast.NamedWindow:
     return ast.NamedWindow(name.value, spec, pos=pos)
 
 
-def frame_mode(reading: Reading, pos: int, word: Token) -> str:
+def frame_mode(ctx: ParseContext, pos: int, word: Token) -> str:
     return word.kind
 
 
-def frame_open(reading: Reading, pos: int, mode: Any, start: ast.FrameBound, exclude: Any) -> ast.Frame:
+def frame_open(ctx: ParseContext, pos: int, mode: Any, start: ast.FrameBound, exclude: Any) -> ast.Frame:
     return ast.Frame(mode, start, None, exclude, pos=pos)
 
 
 def frame_between(
-    reading: Reading, pos: int, mode: Any, start: ast.FrameBound, end: ast.FrameBound, exclude: Any
+    ctx: ParseContext, pos: int, mode: Any, start: ast.FrameBound, end: ast.FrameBound, exclude: Any
 ) -> ast.Frame:
     return ast.Frame(mode, start, end, exclude, pos=pos)
 
 
-def frame_side(reading: Reading, pos: int, word: Token) -> bool:
+def frame_side(ctx: ParseContext, pos: int, word: Token) -> bool:
     return word.kind == "PRECEDING"
 
 
-def bound_unbounded(reading: Reading, pos: int, preceding: bool) -> ast.FrameBound:
+def bound_unbounded(ctx: ParseContext, pos: int, preceding: bool) -> ast.FrameBound:
     return ast.FrameBound("UNBOUNDED", preceding, pos=pos)
 
 
-def bound_current(reading: Reading, pos: int) -> ast.FrameBound:
+def bound_current(ctx: ParseContext, pos: int) -> ast.FrameBound:
     return ast.FrameBound("CURRENT", pos=pos)
 
 
-def bound_offset(reading: Reading, pos: int, offset: ast.Expr, preceding: bool) -> ast.FrameBound:
+def bound_offset(ctx: ParseContext, pos: int, offset: ast.Expr, preceding: bool) -> ast.FrameBound:
     return ast.FrameBound("OFFSET", preceding, offset, pos=pos)
 
 
-def exclude_current(reading: Reading, pos: int) -> str:
+def exclude_current(ctx: ParseContext, pos: int) -> str:
     return "CURRENT"
 
 
-def exclude_group(reading: Reading, pos: int) -> str:
+def exclude_group(ctx: ParseContext, pos: int) -> str:
     return "GROUP"
 
 
-def exclude_ties(reading: Reading, pos: int) -> str:
+def exclude_ties(ctx: ParseContext, pos: int) -> str:
     return "TIES"
 
 
-def call_empty(reading: Reading, pos: int, name: list[str]) -> ast.FunctionCall:
+def call_empty(ctx: ParseContext, pos: int, name: list[str]) -> ast.FunctionCall:
     return ast.FunctionCall(tuple(name), pos=pos)
 
 
-def call_star(reading: Reading, pos: int, name: list[str]) -> ast.FunctionCall:
+def call_star(ctx: ParseContext, pos: int, name: list[str]) -> ast.FunctionCall:
     return ast.FunctionCall(tuple(name), star=True, pos=pos)
 
 
 def call_args(
-    reading: Reading, pos: int, name: list[str], args: list[ast.Expr], order_by: list[ast.SortKey] | None
+    ctx: ParseContext, pos: int, name: list[str], args: list[ast.Expr], order_by: list[ast.SortKey] | None
 ) -> ast.FunctionCall:
     return ast.FunctionCall(tuple(name), tuple(args), order_by=tuple(order_by or ()), pos=pos)
 
 
 def call_distinct(
-    reading: Reading, pos: int, name: list[str], args: list[ast.Expr], order_by: list[ast.SortKey] | None
+    ctx: ParseContext, pos: int, name: list[str], args: list[ast.Expr], order_by: list[ast.SortKey] | None
 ) -> ast.FunctionCall:
     return ast.FunctionCall(tuple(name), tuple(args), True, order_by=tuple(order_by or ()), pos=pos)
 
 
 def call_variadic(
-    reading: Reading, pos: int, name: list[str], last: ast.Expr, order_by: list[ast.SortKey] | None
+    ctx: ParseContext, pos: int, name: list[str], last: ast.Expr, order_by: list[ast.SortKey] | None
 ) -> ast.FunctionCall:
-    return call_args_variadic(reading, pos, name, [], last, order_by)
+    return call_args_variadic(ctx, pos, name, [], last, order_by)
 
 
 def call_args_variadic(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     name: list[str],
     args: list[ast.Expr],
@@ -131,76 +131,78 @@ def call_args_variadic(
     return ast.FunctionCall(tuple(name), (*args, last), variadic=True, order_by=keys, pos=pos)
 
 
-def named_argument(reading: Reading, pos: int, name: Token, value: ast.Expr) -> ast.Expr:
+def named_argument(ctx: ParseContext, pos: int, name: Token, value: ast.Expr) -> ast.Expr:
     return ast.NamedArg(name.value, value, pos=pos)
 
 
-def _call(reading: Reading, pos: int, name: str, *args: ast.Expr | None) -> ast.Expr:
+def _call(ctx: ParseContext, pos: int, name: str, *args: ast.Expr | None) -> ast.Expr:
     return ast.FunctionCall((name,), tuple(a for a in args if a is not None), pos=pos)
 
 
-def extract_field(reading: Reading, pos: int, field: Token) -> ast.Expr:
+def extract_field(ctx: ParseContext, pos: int, field: Token) -> ast.Expr:
     return ast.Literal("string", field.value, pos=pos)
 
 
-def extract(reading: Reading, pos: int, field: ast.Expr, source: ast.Expr) -> ast.Expr:
-    return _call(reading, pos, "extract", field, source)
+def extract(ctx: ParseContext, pos: int, field: ast.Expr, source: ast.Expr) -> ast.Expr:
+    return _call(ctx, pos, "extract", field, source)
 
 
-def substring_empty(reading: Reading, pos: int) -> ast.Expr:
-    return _call(reading, pos, "substring")
+def substring_empty(ctx: ParseContext, pos: int) -> ast.Expr:
+    return _call(ctx, pos, "substring")
 
 
-def substring_call(reading: Reading, pos: int, args: list[ast.Expr]) -> ast.Expr:
-    return _call(reading, pos, "substring", *args)
+def substring_call(ctx: ParseContext, pos: int, args: list[ast.Expr]) -> ast.Expr:
+    return _call(ctx, pos, "substring", *args)
 
 
 def substring_from(
-    reading: Reading, pos: int, text: ast.Expr, start: ast.Expr, count: ast.Expr | None
+    ctx: ParseContext, pos: int, text: ast.Expr, start: ast.Expr, count: ast.Expr | None
 ) -> ast.Expr:
-    return _call(reading, pos, "substring", text, start, count)
+    return _call(ctx, pos, "substring", text, start, count)
 
 
 def substring_similar(
-    reading: Reading, pos: int, text: list[Item], similar: Token, rest: list[Item]
+    ctx: ParseContext, pos: int, text: list[Item], similar: Token, rest: list[Item]
 ) -> ast.Expr:
-    like = precedence.resolve([*text, precedence.infix("SIMILAR TO", similar.start + 1), *rest], reading.fail)
+    like = precedence.resolve([*text, precedence.infix("SIMILAR TO", similar.start + 1), *rest], ctx.fail)
     if not isinstance(like, ast.Like) or like.escape is None:
         raise sql_error("42601", "SUBSTRING … SIMILAR needs ESCAPE", position=similar.start + 1)
-    return _call(reading, pos, "substring", like.arg, like.pattern, like.escape)
+    return _call(ctx, pos, "substring", like.arg, like.pattern, like.escape)
 
 
 def substring_for(
-    reading: Reading, pos: int, text: ast.Expr, count: ast.Expr, start: ast.Expr | None
+    ctx: ParseContext, pos: int, text: ast.Expr, count: ast.Expr, start: ast.Expr | None
 ) -> ast.Expr:
-    return _call(reading, pos, "substring", text, start or ast.Literal("integer", 1, pos=pos), count)
+    return _call(ctx, pos, "substring", text, start or ast.Literal("integer", 1, pos=pos), count)
 
 
-def position(reading: Reading, pos: int, part: ast.Expr, whole: ast.Expr) -> ast.Expr:
-    return _call(reading, pos, "position", whole, part)
+def position(ctx: ParseContext, pos: int, part: ast.Expr, whole: ast.Expr) -> ast.Expr:
+    return _call(ctx, pos, "position", whole, part)
 
 
 def overlay(
-    reading: Reading, pos: int, text: ast.Expr, new: ast.Expr, start: ast.Expr, count: ast.Expr | None
+    ctx: ParseContext, pos: int, text: ast.Expr, new: ast.Expr, start: ast.Expr, count: ast.Expr | None
 ) -> ast.Expr:
-    return _call(reading, pos, "overlay", text, new, start, count)
+    return _call(ctx, pos, "overlay", text, new, start, count)
 
 
-def trim_side(reading: Reading, pos: int, word: Token) -> str:
+def trim_side(ctx: ParseContext, pos: int, word: Token) -> str:
     return word.value
 
 
-def trim(reading: Reading, pos: int, side: str | None, args: list[ast.Expr]) -> ast.Expr:
-    return _call(reading, pos, _TRIMS[side], *args)
+def trim(ctx: ParseContext, pos: int, side: str | None, args: list[ast.Expr]) -> ast.Expr:
+    return _call(ctx, pos, _TRIMS[side], *args)
 
 
-def trim_from(reading: Reading, pos: int, side: str | None, what: ast.Expr, args: list[ast.Expr]) -> ast.Expr:
-    return _call(reading, pos, _TRIMS[side], *args, what)
+def trim_from(
+    ctx: ParseContext, pos: int, side: str | None, what: ast.Expr, args: list[ast.Expr]
+) -> ast.Expr:
+    return _call(ctx, pos, _TRIMS[side], *args, what)
 
 
-def value_function(reading: Reading, pos: int, word: Token, precision: int | None = None) -> ast.Expr:
+def value_function(ctx: ParseContext, pos: int, word: Token, precision: int | None = None) -> ast.Expr:
     return ast.SqlValueFunction(word.value, precision, pos=pos)
 
 
-def value_function_call(reading: Reading, pos: int, word: Token) -> ast.Expr:
-    return _call(reading, pos, word.value)
+def value_function_call(ctx: ParseContext, pos: int, word: Token) -> ast.Expr:
+    return _call(ctx, pos, word.value)

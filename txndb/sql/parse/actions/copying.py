@@ -6,13 +6,13 @@ from typing import Any
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading, unsupported
+from txndb.sql.parse.actions.context import ParseContext, unsupported
 from txndb.sql.parse.copyoptions import CopySetting, copy_options
 from txndb.sql.parse.tokens import Token
 
 
 def copy_table(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     binary: Token | None,
     table: ast.Name,
@@ -33,83 +33,83 @@ def copy_table(
 
 
 def copy_query(
-    reading: Reading, pos: int, query: Any, _source: None, settings: list[CopySetting] | None
+    ctx: ParseContext, pos: int, query: Any, _source: None, settings: list[CopySetting] | None
 ) -> ast.Copy:
     return ast.Copy("TO", None, (), query, copy_options(pos, "TO", settings or []), pos=pos)
 
 
-def copy_from(reading: Reading, pos: int, word: Token) -> str:
+def copy_from(ctx: ParseContext, pos: int, word: Token) -> str:
     return word.kind
 
 
-def copy_source(reading: Reading, pos: int, word: Token) -> None:
+def copy_source(ctx: ParseContext, pos: int, word: Token) -> None:
     if word.kind in ("STRING", "PROGRAM"):
         unsupported("COPY with a file or a program on the server is", pos)
 
 
-def copy_options_new(reading: Reading, pos: int, settings: list[CopySetting]) -> list[CopySetting]:
+def copy_options_new(ctx: ParseContext, pos: int, settings: list[CopySetting]) -> list[CopySetting]:
     return settings
 
 
-def copy_options_old(reading: Reading, pos: int, settings: list[CopySetting]) -> list[CopySetting]:
+def copy_options_old(ctx: ParseContext, pos: int, settings: list[CopySetting]) -> list[CopySetting]:
     return settings
 
 
-def copy_option_name(reading: Reading, pos: int, word: Token) -> str:
+def copy_option_name(ctx: ParseContext, pos: int, word: Token) -> str:
     return word.value
 
 
-def copy_star(reading: Reading, pos: int) -> list[str]:
+def copy_star(ctx: ParseContext, pos: int) -> list[str]:
     return ["*"]
 
 
-def copy_option(reading: Reading, pos: int, name: str, value: str | list[str] | None) -> CopySetting:
+def copy_option(ctx: ParseContext, pos: int, name: str, value: str | list[str] | None) -> CopySetting:
     return (name, value, pos)
 
 
-def copy_binary(reading: Reading, pos: int, _word: Token) -> CopySetting:
+def copy_binary(ctx: ParseContext, pos: int, _word: Token) -> CopySetting:
     return ("format", "binary", pos)
 
 
-def copy_csv(reading: Reading, pos: int) -> CopySetting:
+def copy_csv(ctx: ParseContext, pos: int) -> CopySetting:
     return ("format", "csv", pos)
 
 
-def copy_freeze(reading: Reading, pos: int, _word: Token) -> CopySetting:
+def copy_freeze(ctx: ParseContext, pos: int, _word: Token) -> CopySetting:
     return ("freeze", None, pos)
 
 
-def copy_header(reading: Reading, pos: int, _word: Token) -> CopySetting:
+def copy_header(ctx: ParseContext, pos: int, _word: Token) -> CopySetting:
     return ("header", None, pos)
 
 
-def copy_delimiter(reading: Reading, pos: int, text: Token) -> CopySetting:
+def copy_delimiter(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
     return ("delimiter", text.value, pos)
 
 
-def copy_null(reading: Reading, pos: int, text: Token) -> CopySetting:
+def copy_null(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
     return ("null", text.value, pos)
 
 
-def copy_quote(reading: Reading, pos: int, text: Token) -> CopySetting:
+def copy_quote(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
     return ("quote", text.value, pos)
 
 
-def copy_escape(reading: Reading, pos: int, text: Token) -> CopySetting:
+def copy_escape(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
     return ("escape", text.value, pos)
 
 
-def copy_encoding(reading: Reading, pos: int, text: Token) -> CopySetting:
+def copy_encoding(ctx: ParseContext, pos: int, text: Token) -> CopySetting:
     return ("encoding", text.value, pos)
 
 
-def copy_force_quote(reading: Reading, pos: int, columns: list[str]) -> CopySetting:
+def copy_force_quote(ctx: ParseContext, pos: int, columns: list[str]) -> CopySetting:
     return ("force_quote", columns, pos)
 
 
-def copy_force_not_null(reading: Reading, pos: int, columns: list[str]) -> CopySetting:
+def copy_force_not_null(ctx: ParseContext, pos: int, columns: list[str]) -> CopySetting:
     return ("force_not_null", columns, pos)
 
 
-def copy_force_null(reading: Reading, pos: int, columns: list[str]) -> CopySetting:
+def copy_force_null(ctx: ParseContext, pos: int, columns: list[str]) -> CopySetting:
     return ("force_null", columns, pos)

@@ -7,18 +7,18 @@ from typing import Any, NamedTuple
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
 
 
 class _Part(ast.Name, frozen=True, eq=False, kw_only=True):
-    """A column of INSERT's list of which an element or a field is given."""
+    """An entry of INSERT's column list that names an array element or a field of the column."""
 
     target: ast.Expr
 
 
-class Source(NamedTuple):
-    """What INSERT inserts."""
+class InsertSource(NamedTuple):
+    """The column list and the source query of an INSERT."""
 
     columns: list[ast.Name]
     query: ast.Query | None
@@ -32,12 +32,12 @@ class ConflictTarget(NamedTuple):
 
 
 def insert(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     with_: list[ast.CommonTable] | None,
     table: ast.Name,
     alias: Token | None,
-    source: Source,
+    source: InsertSource,
     on_conflict: ast.OnConflict | None,
     returning: list[ast.Target] | None,
 ) -> ast.Insert:
@@ -57,16 +57,16 @@ def insert(
     )
 
 
-def insert_source(reading: Reading, pos: int, query: ast.Query) -> Source:
-    return Source([], query)
+def insert_source(ctx: ParseContext, pos: int, query: ast.Query) -> InsertSource:
+    return InsertSource([], query)
 
 
-def insert_overriding(reading: Reading, pos: int, overriding: str, query: ast.Query) -> Source:
-    return Source([], query, overriding)
+def insert_overriding(ctx: ParseContext, pos: int, overriding: str, query: ast.Query) -> InsertSource:
+    return InsertSource([], query, overriding)
 
 
 def insert_part(
-    reading: Reading, pos: int, name: str, places: list[Callable[[ast.Expr], ast.Expr]]
+    ctx: ParseContext, pos: int, name: str, places: list[Callable[[ast.Expr], ast.Expr]]
 ) -> ast.Name:
     target: ast.Expr = ast.ColumnRef((name,), pos=pos)
     for place in places:
@@ -74,39 +74,39 @@ def insert_part(
     return _Part((name,), target=target, pos=pos)
 
 
-def field_place(reading: Reading, pos: int, name: str) -> Callable[[ast.Expr], ast.Expr]:
+def field_place(ctx: ParseContext, pos: int, name: str) -> Callable[[ast.Expr], ast.Expr]:
     return lambda base: ast.FieldSelect(base, name, pos=base.pos)
 
 
-def insert_column(reading: Reading, pos: int, name: str) -> ast.Name:
+def insert_column(ctx: ParseContext, pos: int, name: str) -> ast.Name:
     return ast.Name((name,), pos=pos)
 
 
-def insert_columns(reading: Reading, pos: int, columns: list[ast.Name], query: ast.Query) -> Source:
-    return Source(columns, query)
+def insert_columns(ctx: ParseContext, pos: int, columns: list[ast.Name], query: ast.Query) -> InsertSource:
+    return InsertSource(columns, query)
 
 
 def insert_columns_overriding(
-    reading: Reading, pos: int, columns: list[ast.Name], overriding: str, query: ast.Query
-) -> Source:
-    return Source(columns, query, overriding)
+    ctx: ParseContext, pos: int, columns: list[ast.Name], overriding: str, query: ast.Query
+) -> InsertSource:
+    return InsertSource(columns, query, overriding)
 
 
-def insert_default(reading: Reading, pos: int) -> Source:
-    return Source([], None)
+def insert_default(ctx: ParseContext, pos: int) -> InsertSource:
+    return InsertSource([], None)
 
 
-def overriding(reading: Reading, pos: int, word: Token) -> str:
+def overriding(ctx: ParseContext, pos: int, word: Token) -> str:
     return word.kind
 
 
-def conflict_nothing(reading: Reading, pos: int, target: ConflictTarget | None) -> ast.OnConflict:
+def conflict_nothing(ctx: ParseContext, pos: int, target: ConflictTarget | None) -> ast.OnConflict:
     elements, where, constraint = target or ConflictTarget([], None, None)
     return ast.OnConflict("NOTHING", tuple(elements), where, constraint, pos=pos)
 
 
 def conflict_update(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     target: ConflictTarget | None,
     assignments: list[ast.Assignment],
@@ -126,17 +126,17 @@ def conflict_update(
 
 
 def conflict_elements(
-    reading: Reading, pos: int, elements: list[ast.IndexElement], where: ast.Expr | None
+    ctx: ParseContext, pos: int, elements: list[ast.IndexElement], where: ast.Expr | None
 ) -> ConflictTarget:
     return ConflictTarget(elements, where, None)
 
 
-def conflict_constraint(reading: Reading, pos: int, name: Token) -> ConflictTarget:
+def conflict_constraint(ctx: ParseContext, pos: int, name: Token) -> ConflictTarget:
     return ConflictTarget([], None, name.value)
 
 
 def update(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     with_: list[ast.CommonTable] | None,
     table: ast.Name,
@@ -158,22 +158,22 @@ def update(
     )
 
 
-def assign_one(reading: Reading, pos: int, column: Token, value: ast.Expr) -> ast.Assignment:
+def assign_one(ctx: ParseContext, pos: int, column: Token, value: ast.Expr) -> ast.Assignment:
     return ast.Assignment((column.value,), value, pos=pos)
 
 
-def element_place(reading: Reading, pos: int, index: ast.Expr) -> Callable[[ast.Expr], ast.Expr]:
+def element_place(ctx: ParseContext, pos: int, index: ast.Expr) -> Callable[[ast.Expr], ast.Expr]:
     return lambda base: ast.Subscript(base, index, pos=base.pos)
 
 
 def slice_place(
-    reading: Reading, pos: int, lower: ast.Expr | None, upper: ast.Expr | None
+    ctx: ParseContext, pos: int, lower: ast.Expr | None, upper: ast.Expr | None
 ) -> Callable[[ast.Expr], ast.Expr]:
     return lambda base: ast.Slice(base, lower, upper, pos=base.pos)
 
 
 def assign_element(
-    reading: Reading, pos: int, column: Token, places: list[Callable[[ast.Expr], ast.Expr]], value: ast.Expr
+    ctx: ParseContext, pos: int, column: Token, places: list[Callable[[ast.Expr], ast.Expr]], value: ast.Expr
 ) -> ast.Assignment:
     target: ast.Expr = ast.ColumnRef((column.value,), pos=pos)
     for place in places:
@@ -181,7 +181,7 @@ def assign_element(
     return ast.Assignment((column.value,), value, target=target, pos=pos)
 
 
-def assign_many(reading: Reading, pos: int, columns: list[str], value: ast.Expr) -> ast.Assignment:
+def assign_many(ctx: ParseContext, pos: int, columns: list[str], value: ast.Expr) -> ast.Assignment:
     if isinstance(value, ast.RowExpr) and len(value.items) != len(columns):
         message = "number of columns does not match number of values"
         raise sql_error("42601", message, position=value.pos)
@@ -195,7 +195,7 @@ def assign_many(reading: Reading, pos: int, columns: list[str], value: ast.Expr)
 
 
 def delete(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     with_: list[ast.CommonTable] | None,
     table: ast.Name,

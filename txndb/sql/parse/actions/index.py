@@ -1,4 +1,4 @@
-"""All actions by the name that the grammar has for them."""
+"""The table of all parser actions, keyed by their names in the grammar."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from txndb.sql.parse.actions import (
     copying,
     cursors,
     dml,
-    extras,
     indexes,
     joins,
     maintenance,
@@ -53,7 +52,6 @@ ACTIONS: Final = _by_name(
     cluster,
     copying,
     cursors,
-    extras,
     partitions,
     indexes,
     joins,

@@ -1,11 +1,11 @@
-"""Parser actions for CREATE INDEX and CREATE DATABASE."""
+"""Parser actions for indexes, exclusion constraints, CREATE DATABASE and the settings of databases and roles."""
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
 
 
@@ -15,7 +15,7 @@ class IndexName(NamedTuple):
 
 
 def create_index(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     unique: bool | None,
     concurrently: bool | None,
@@ -44,16 +44,16 @@ def create_index(
     )
 
 
-def index_name(reading: Reading, pos: int, name: Token) -> IndexName:
+def index_name(ctx: ParseContext, pos: int, name: Token) -> IndexName:
     return IndexName(name.value, False)
 
 
-def index_name_if(reading: Reading, pos: int, _if: bool, name: Token) -> IndexName:
+def index_name_if(ctx: ParseContext, pos: int, _if: bool, name: Token) -> IndexName:
     return IndexName(name.value, True)
 
 
 def index_element(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     expr: ast.Expr,
     collation: ast.Name | None,
@@ -66,26 +66,26 @@ def index_element(
     return ast.IndexElement(expr, bool(down), nulls, opclass[-1] if opclass else "", pos=pos)
 
 
-def index_column(reading: Reading, pos: int, parts: list[str]) -> ast.Expr:
+def index_column(ctx: ParseContext, pos: int, parts: list[str]) -> ast.Expr:
     return ast.ColumnRef(tuple(parts), pos=pos)
 
 
-def reindex(reading: Reading, pos: int, kind: str, concurrently: bool | None, name: ast.Name) -> ast.Reindex:
+def reindex(ctx: ParseContext, pos: int, kind: str, concurrently: bool | None, name: ast.Name) -> ast.Reindex:
     return ast.Reindex(kind, name, bool(concurrently), pos=pos)
 
 
-def database_setting(reading: Reading, pos: int, database: str, change: Any) -> ast.AlterSettings:
+def database_setting(ctx: ParseContext, pos: int, database: str, change: Any) -> ast.AlterSettings:
     return ast.AlterSettings(database, None, change, pos=pos)
 
 
 def role_setting(
-    reading: Reading, pos: int, _noun: None, role: str, database: str | None, change: Any
+    ctx: ParseContext, pos: int, _noun: None, role: str, database: str | None, change: Any
 ) -> ast.AlterSettings:
     return ast.AlterSettings(database, role, change, pos=pos)
 
 
 def create_database(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     if_not_exists: bool | None,
     name: Token,
@@ -94,13 +94,39 @@ def create_database(
     return ast.CreateDatabase(name.value, tuple(options or ()), bool(if_not_exists), pos=pos)
 
 
-def database_option(reading: Reading, pos: int, name: str, value: str) -> ast.StorageParameter:
+def database_option(ctx: ParseContext, pos: int, name: str, value: str) -> ast.StorageParameter:
     return ast.StorageParameter(name, value, pos=pos)
 
 
-def word_tablespace(reading: Reading, pos: int) -> str:
+def word_tablespace(ctx: ParseContext, pos: int) -> str:
     return "tablespace"
 
 
-def word_encoding(reading: Reading, pos: int) -> str:
+def word_encoding(ctx: ParseContext, pos: int) -> str:
     return "encoding"
+
+
+def excluding(ctx: ParseContext, pos: int, operator: Token) -> str:
+    return operator.value
+
+
+def excluded(
+    ctx: ParseContext, pos: int, element: ast.IndexElement, operator: str
+) -> tuple[ast.IndexElement, str]:
+    return element, operator
+
+
+def exclude(
+    ctx: ParseContext,
+    pos: int,
+    method: str | None,
+    pairs: list[tuple[ast.IndexElement, str]],
+    include: list[str] | None,
+    _with: None,
+    where: ast.Expr | None,
+) -> ast.Constraint:
+    elements, operators = zip(*pairs, strict=True)
+    index = ast.CreateIndex(
+        ast.Name(()), elements, method=method or "btree", include=tuple(include or ()), where=where
+    )
+    return ast.Exclude(None, index, operators, pos=pos)

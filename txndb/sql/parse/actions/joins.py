@@ -8,8 +8,8 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.actions.queries import Row
-from txndb.sql.parse.actions.reading import Reading
 from txndb.sql.parse.tokens import Token
 
 
@@ -18,16 +18,16 @@ class Using(NamedTuple):
     alias: str | None
 
 
-def alias(reading: Reading, pos: int, name: Token, columns: list[str] | None) -> ast.Alias:
+def alias(ctx: ParseContext, pos: int, name: Token, columns: list[str] | None) -> ast.Alias:
     return ast.Alias(name.value, tuple(columns or ()), pos=pos)
 
 
-def table_relation(reading: Reading, pos: int, name: ast.Name, alias: ast.Alias | None) -> ast.FromItem:
+def table_relation(ctx: ParseContext, pos: int, name: ast.Name, alias: ast.Alias | None) -> ast.FromItem:
     return ast.TableRef(name, alias, pos=pos)
 
 
 def table_sample(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     name: ast.Name,
     alias: ast.Alias | None,
@@ -39,7 +39,7 @@ def table_sample(
 
 
 def rows_from(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     rows: Token,
     from_: Token,
@@ -48,60 +48,60 @@ def rows_from(
     alias: ast.Alias | None,
 ) -> ast.FromItem:
     if rows.value != "rows":
-        raise reading.fail(from_.start + 1)
+        raise ctx.fail(from_.start + 1)
     return ast.FunctionRef(calls[0], alias, False, bool(ordinality), tuple(calls[1:]), pos=pos)
 
 
 def table_function(
-    reading: Reading, pos: int, call: Any, ordinality: bool | None = None, alias: ast.Alias | None = None
+    ctx: ParseContext, pos: int, call: Any, ordinality: bool | None = None, alias: ast.Alias | None = None
 ) -> Any:
     return ast.FunctionRef(call, alias, False, bool(ordinality), pos=pos)
 
 
 def table_function_lateral(
-    reading: Reading, pos: int, _lateral: Token, call: Any, ordinality: bool | None, alias: ast.Alias | None
+    ctx: ParseContext, pos: int, _lateral: Token, call: Any, ordinality: bool | None, alias: ast.Alias | None
 ) -> ast.FromItem:
     return ast.FunctionRef(call, alias, True, bool(ordinality), pos=pos)
 
 
-def column_type(reading: Reading, pos: int, name: Token, type_: ast.TypeName) -> ast.ColumnType:
+def column_type(ctx: ParseContext, pos: int, name: Token, type_: ast.TypeName) -> ast.ColumnType:
     return ast.ColumnType(name.value, type_, pos=pos)
 
 
 def record_columns(
-    reading: Reading, pos: int, columns: list[ast.ColumnType]
+    ctx: ParseContext, pos: int, columns: list[ast.ColumnType]
 ) -> tuple[None, list[ast.ColumnType]]:
     return None, columns
 
 
 def record_alias(
-    reading: Reading, pos: int, name: Token, columns: list[ast.ColumnType]
+    ctx: ParseContext, pos: int, name: Token, columns: list[ast.ColumnType]
 ) -> tuple[ast.Alias, list[ast.ColumnType]]:
     return ast.Alias(name.value, pos=pos), columns
 
 
-def table_record(reading: Reading, pos: int, call: Any, alias: tuple[ast.Alias | None, Any]) -> ast.FromItem:
+def table_record(ctx: ParseContext, pos: int, call: Any, alias: tuple[ast.Alias | None, Any]) -> ast.FromItem:
     return ast.FunctionRef(call, alias[0], definitions=tuple(alias[1]), pos=pos)
 
 
 def table_record_lateral(
-    reading: Reading, pos: int, _lateral: Token, call: Any, alias: tuple[ast.Alias | None, Any]
+    ctx: ParseContext, pos: int, _lateral: Token, call: Any, alias: tuple[ast.Alias | None, Any]
 ) -> ast.FromItem:
     return ast.FunctionRef(call, alias[0], True, definitions=tuple(alias[1]), pos=pos)
 
 
-def table_query(reading: Reading, pos: int, query: ast.Query, alias: ast.Alias | None) -> ast.FromItem:
-    return _subquery(reading, pos, query, alias, False)
+def table_query(ctx: ParseContext, pos: int, query: ast.Query, alias: ast.Alias | None) -> ast.FromItem:
+    return _subquery(ctx, pos, query, alias, False)
 
 
 def table_query_lateral(
-    reading: Reading, pos: int, _lateral: Token, query: ast.Query, alias: ast.Alias | None
+    ctx: ParseContext, pos: int, _lateral: Token, query: ast.Query, alias: ast.Alias | None
 ) -> ast.FromItem:
-    return _subquery(reading, pos, query, alias, True)
+    return _subquery(ctx, pos, query, alias, True)
 
 
 def _subquery(
-    reading: Reading, pos: int, query: ast.Query, alias: ast.Alias | None, lateral: bool
+    ctx: ParseContext, pos: int, query: ast.Query, alias: ast.Alias | None, lateral: bool
 ) -> ast.FromItem:
     if alias is None:
         what = "VALUES" if isinstance(query.body, ast.Values) else "subquery"
@@ -111,18 +111,18 @@ def _subquery(
     return ast.SubqueryRef(query, alias, lateral, pos=pos)
 
 
-def table_join(reading: Reading, pos: int, join: ast.Join, alias: ast.Alias | None) -> ast.FromItem:
+def table_join(ctx: ParseContext, pos: int, join: ast.Join, alias: ast.Alias | None) -> ast.FromItem:
     if alias is None:
         return join
     return msgspec.structs.replace(join, alias=alias)
 
 
-def join_cross(reading: Reading, pos: int, left: ast.FromItem, right: ast.FromItem) -> ast.Join:
+def join_cross(ctx: ParseContext, pos: int, left: ast.FromItem, right: ast.FromItem) -> ast.Join:
     return ast.Join("CROSS", left, right, pos=pos)
 
 
 def join_qualified(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     left: ast.FromItem,
     kind: Any,
@@ -134,29 +134,29 @@ def join_qualified(
     return ast.Join(kind, left, right, condition, pos=pos)
 
 
-def join_natural(reading: Reading, pos: int, left: ast.FromItem, kind: Any, right: ast.FromItem) -> ast.Join:
-    return ast.Join(kind, left, right, natural=True, end=reading.lookahead.start, pos=pos)
+def join_natural(ctx: ParseContext, pos: int, left: ast.FromItem, kind: Any, right: ast.FromItem) -> ast.Join:
+    return ast.Join(kind, left, right, natural=True, end=ctx.lookahead.start, pos=pos)
 
 
-def join_inner(reading: Reading, pos: int) -> str:
+def join_inner(ctx: ParseContext, pos: int) -> str:
     return "INNER"
 
 
-def join_left(reading: Reading, pos: int) -> str:
+def join_left(ctx: ParseContext, pos: int) -> str:
     return "LEFT"
 
 
-def join_right(reading: Reading, pos: int) -> str:
+def join_right(ctx: ParseContext, pos: int) -> str:
     return "RIGHT"
 
 
-def join_full(reading: Reading, pos: int) -> str:
+def join_full(ctx: ParseContext, pos: int) -> str:
     return "FULL"
 
 
-def join_on(reading: Reading, pos: int, condition: ast.Expr) -> ast.Expr:
+def join_on(ctx: ParseContext, pos: int, condition: ast.Expr) -> ast.Expr:
     return condition
 
 
-def join_using(reading: Reading, pos: int, columns: list[str], alias: str | None) -> Using:
+def join_using(ctx: ParseContext, pos: int, columns: list[str], alias: str | None) -> Using:
     return Using(tuple(columns), alias)

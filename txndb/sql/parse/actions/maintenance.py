@@ -6,29 +6,29 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
 
 _TRUE: Final = frozenset(("true", "on", "1", "yes"))
 _FALSE: Final = frozenset(("false", "off", "0", "no"))
 
 
-def explain_plain(reading: Reading, pos: int, statement: ast.Statement) -> ast.Explain:
+def explain_plain(ctx: ParseContext, pos: int, statement: ast.Statement) -> ast.Explain:
     return ast.Explain(statement, pos=pos)
 
 
-def word_list(reading: Reading, pos: int, *words: Token) -> list[ast.UtilityOption]:
+def word_list(ctx: ParseContext, pos: int, *words: Token) -> list[ast.UtilityOption]:
     return [ast.UtilityOption(_analyze(w), pos=w.start + 1) for w in words]
 
 
 def explain_words(
-    reading: Reading, pos: int, options: list[ast.UtilityOption], statement: ast.Statement
+    ctx: ParseContext, pos: int, options: list[ast.UtilityOption], statement: ast.Statement
 ) -> ast.Explain:
-    return explain_options(reading, pos, options, statement)
+    return explain_options(ctx, pos, options, statement)
 
 
 def explain_options(
-    reading: Reading, pos: int, options: list[ast.UtilityOption], statement: ast.Statement
+    ctx: ParseContext, pos: int, options: list[ast.UtilityOption], statement: ast.Statement
 ) -> ast.Explain:
     analyze = False
     for option in options:
@@ -37,28 +37,30 @@ def explain_options(
     return ast.Explain(statement, analyze, tuple(options), pos=pos)
 
 
-def analyze_word(reading: Reading, pos: int, word: Token) -> Token:
+def analyze_word(ctx: ParseContext, pos: int, word: Token) -> Token:
     return word
 
 
-def utility_name(reading: Reading, pos: int, word: Token) -> str:
+def utility_name(ctx: ParseContext, pos: int, word: Token) -> str:
     return _analyze(word)
 
 
-def utility_option(reading: Reading, pos: int, name: str, value: str | None) -> ast.UtilityOption:
+def utility_option(ctx: ParseContext, pos: int, name: str, value: str | None) -> ast.UtilityOption:
     return ast.UtilityOption(name, value, pos=pos)
 
 
-def vacuum_word(reading: Reading, pos: int, word: Token) -> ast.UtilityOption:
+def vacuum_word(ctx: ParseContext, pos: int, word: Token) -> ast.UtilityOption:
     return ast.UtilityOption(_analyze(word), pos=pos)
 
 
-def vacuum_target(reading: Reading, pos: int, table: ast.Name, columns: list[str] | None) -> ast.VacuumTarget:
+def vacuum_target(
+    ctx: ParseContext, pos: int, table: ast.Name, columns: list[str] | None
+) -> ast.VacuumTarget:
     return ast.VacuumTarget(table, tuple(columns or ()), pos=pos)
 
 
 def vacuum_words(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     options: list[ast.UtilityOption] | None,
     targets: list[ast.VacuumTarget] | None,
@@ -67,20 +69,20 @@ def vacuum_words(
 
 
 def vacuum_options(
-    reading: Reading, pos: int, options: list[ast.UtilityOption], targets: list[ast.VacuumTarget] | None
+    ctx: ParseContext, pos: int, options: list[ast.UtilityOption], targets: list[ast.VacuumTarget] | None
 ) -> ast.Vacuum:
     return ast.Vacuum(tuple(targets or ()), tuple(options), pos=pos)
 
 
 def analyze_words(
-    reading: Reading, pos: int, _word: Token, verbose: Token | None, targets: list[ast.VacuumTarget] | None
+    ctx: ParseContext, pos: int, _word: Token, verbose: Token | None, targets: list[ast.VacuumTarget] | None
 ) -> ast.Analyze:
-    options = word_list(reading, pos, verbose) if verbose else []
+    options = word_list(ctx, pos, verbose) if verbose else []
     return ast.Analyze(tuple(targets or ()), tuple(options), pos=pos)
 
 
 def analyze_options(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     _word: Token,
     options: list[ast.UtilityOption],

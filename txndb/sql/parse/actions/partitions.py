@@ -8,18 +8,18 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading, unsupported
+from txndb.sql.parse.actions.context import ParseContext, unsupported
 from txndb.sql.parse.actions.tables import TableOption, column_def, create_table
 from txndb.sql.parse.partitiontree import ForValues, PartitionBy
 from txndb.sql.parse.tokens import Token
 
 
-def only(reading: Reading, pos: int, name: ast.Name) -> ast.Name:
+def only(ctx: ParseContext, pos: int, name: ast.Name) -> ast.Name:
     return replace(name, only=True)
 
 
 def create_partition(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     persistence: Any,
     if_not_exists: bool | None,
@@ -29,65 +29,65 @@ def create_partition(
     bound: ForValues,
     options: list[TableOption],
 ) -> ast.CreateTable:
-    made = create_table(reading, pos, persistence, if_not_exists, name, elements, options)
+    made = create_table(ctx, pos, persistence, if_not_exists, name, elements, options)
     if made.parents:
-        raise reading.fail(made.parents[0].pos)
+        raise ctx.fail(made.parents[0].pos)
     return replace(made, parents=(parent,), bound=bound)
 
 
-def column_options(reading: Reading, pos: int, name: Token, items: list[Any] | None) -> ast.ColumnDef:
-    """The type stands in for the parent's."""
-    made = column_def(reading, pos, name, ast.TypeName(("text",)), items)
+def column_options(ctx: ParseContext, pos: int, name: Token, items: list[Any] | None) -> ast.ColumnDef:
+    """Build a column of a partition. Its type is a placeholder for the type of the parent's column."""
+    made = column_def(ctx, pos, name, ast.TypeName(("text",)), items)
     if any(isinstance(one, ast.Generated) for one in made.constraints):
         unsupported("identity and generated columns of a partition's own are", pos)
     return made
 
 
-def option_inherits(reading: Reading, pos: int, parents: list[ast.Name]) -> TableOption:
+def option_inherits(ctx: ParseContext, pos: int, parents: list[ast.Name]) -> TableOption:
     return TableOption([], parents=tuple(parents))
 
 
 def option_partition(
-    reading: Reading, pos: int, strategy: str, elements: list[ast.IndexElement]
+    ctx: ParseContext, pos: int, strategy: str, elements: list[ast.IndexElement]
 ) -> TableOption:
     for element in elements:
         if element.descending or element.nulls:
-            raise reading.fail(element.pos)
+            raise ctx.fail(element.pos)
     return TableOption([], partition_by=PartitionBy(strategy, tuple(elements), pos=pos))
 
 
-def values_default(reading: Reading, pos: int) -> ForValues:
+def values_default(ctx: ParseContext, pos: int) -> ForValues:
     return ForValues("", pos=pos)
 
 
-def values_list(reading: Reading, pos: int, values: list[ast.Expr]) -> ForValues:
+def values_list(ctx: ParseContext, pos: int, values: list[ast.Expr]) -> ForValues:
     return ForValues("list", tuple(values), pos=pos)
 
 
-def values_range(reading: Reading, pos: int, lower: list[ast.Expr], upper: list[ast.Expr]) -> ForValues:
+def values_range(ctx: ParseContext, pos: int, lower: list[ast.Expr], upper: list[ast.Expr]) -> ForValues:
     return ForValues("range", tuple(lower), tuple(upper), pos=pos)
 
 
-def hash_option(reading: Reading, pos: int, name: str, number: Token) -> tuple[str, int]:
+def hash_option(ctx: ParseContext, pos: int, name: str, number: Token) -> tuple[str, int]:
     if int(number.value) >= 2**31:
-        raise reading.fail(number.start + 1)
+        raise ctx.fail(number.start + 1)
     return name, int(number.value)
 
 
-def values_hash(reading: Reading, pos: int, options: list[tuple[str, int]]) -> ForValues:
+def values_hash(ctx: ParseContext, pos: int, options: list[tuple[str, int]]) -> ForValues:
     if sorted(name for name, _ in options) != ["modulus", "remainder"]:
         raise sql_error("42601", "a hash partition needs one MODULUS and one REMAINDER", position=pos)
     said = dict(options)
     return ForValues("hash", (), (), said["modulus"], said["remainder"], pos=pos)
 
 
-def attach(reading: Reading, pos: int, name: ast.Name, bound: ForValues | None) -> ast.AlterAction:
+def attach(ctx: ParseContext, pos: int, name: ast.Name, bound: ForValues | None) -> ast.AlterAction:
     return ast.Attach(name, bound, pos=pos)
 
 
-def detach(reading: Reading, pos: int, name: ast.Name, _concurrently: bool | None) -> ast.AlterAction:
+def detach(ctx: ParseContext, pos: int, name: ast.Name, _concurrently: bool | None) -> ast.AlterAction:
     return ast.Detach(name, pos=pos)
 
 
-def inherit(reading: Reading, pos: int, no: Token | None, name: ast.Name) -> ast.AlterAction:
+def inherit(ctx: ParseContext, pos: int, no: Token | None, name: ast.Name) -> ast.AlterAction:
     return ast.Inherit(name, no is None, pos=pos)

@@ -9,148 +9,146 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.actions.typenames import plain_type, type_interval_fields, type_interval_precision
 from txndb.sql.parse.tokens import Token
 
 NUMERIC_EXPONENT_MAX: Final = 131_071
 
 
-def constant_numeric(reading: Reading, pos: int, token: Token) -> ast.Expr:
+def constant_numeric(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
     value = Decimal(token.value)
     if value.adjusted() > NUMERIC_EXPONENT_MAX or int(value.as_tuple().exponent) < -16_383:
         raise sql_error("22003", "value overflows numeric format", position=pos)
     return ast.Literal("numeric", value, pos=pos)
 
 
-def constant_string(reading: Reading, pos: int, token: Token) -> ast.Expr:
+def constant_string(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
     return ast.Literal("string", token.value, pos=pos)
 
 
-def constant_bit(reading: Reading, pos: int, token: Token) -> ast.Expr:
+def constant_bit(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
     return ast.Literal("bit", token.value, pos=pos)
 
 
-def constant_true(reading: Reading, pos: int) -> ast.Expr:
+def constant_true(ctx: ParseContext, pos: int) -> ast.Expr:
     return ast.Literal("boolean", True, pos=pos)
 
 
-def constant_false(reading: Reading, pos: int) -> ast.Expr:
+def constant_false(ctx: ParseContext, pos: int) -> ast.Expr:
     return ast.Literal("boolean", False, pos=pos)
 
 
-def constant_null(reading: Reading, pos: int) -> ast.Expr:
+def constant_null(ctx: ParseContext, pos: int) -> ast.Expr:
     return ast.Literal("null", None, pos=pos)
 
 
-def param(reading: Reading, pos: int, token: Token) -> ast.Expr:
+def param(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
     return ast.Param(int(token.value), pos=pos)
 
 
-def column(reading: Reading, pos: int, parts: list[str]) -> ast.Expr:
+def column(ctx: ParseContext, pos: int, parts: list[str]) -> ast.Expr:
     return ast.ColumnRef(tuple(parts), pos=pos)
 
 
-def qualified_star(reading: Reading, pos: int, parts: list[str], _star: Token) -> ast.Expr:
+def qualified_star(ctx: ParseContext, pos: int, parts: list[str], _star: Token) -> ast.Expr:
     return ast.Star(tuple(parts), pos=pos)
 
 
-def parens(reading: Reading, pos: int, inner: ast.Expr) -> ast.Expr:
+def parens(ctx: ParseContext, pos: int, inner: ast.Expr) -> ast.Expr:
     return replace(inner, enclosed=True) if isinstance(inner, ast.Subscript | ast.Slice) else inner
 
 
-def row_implicit(reading: Reading, pos: int, first: ast.Expr, rest: list[ast.Expr]) -> ast.Expr:
+def row_implicit(ctx: ParseContext, pos: int, first: ast.Expr, rest: list[ast.Expr]) -> ast.Expr:
     return ast.RowExpr((first, *rest), pos=pos)
 
 
-def row(reading: Reading, pos: int, items: list[ast.Expr] | None) -> ast.Expr:
+def row(ctx: ParseContext, pos: int, items: list[ast.Expr] | None) -> ast.Expr:
     return ast.RowExpr(tuple(items or ()), pos=pos)
 
 
-def scalar_subquery(reading: Reading, pos: int, query: ast.Query) -> ast.Expr:
+def scalar_subquery(ctx: ParseContext, pos: int, query: ast.Query) -> ast.Expr:
     return ast.ScalarSubquery(query, pos=pos)
 
 
-def exists(reading: Reading, pos: int, query: ast.Query) -> ast.Expr:
+def exists(ctx: ParseContext, pos: int, query: ast.Query) -> ast.Expr:
     return ast.Exists(query, pos=pos)
 
 
-def array_subquery(reading: Reading, pos: int, query: ast.Query) -> ast.Expr:
+def array_subquery(ctx: ParseContext, pos: int, query: ast.Query) -> ast.Expr:
     return ast.ArraySubquery(query, pos=pos)
 
 
-def array(reading: Reading, pos: int, body: ast.ArrayExpr) -> ast.Expr:
+def array(ctx: ParseContext, pos: int, body: ast.ArrayExpr) -> ast.Expr:
     return ast.ArrayExpr(body.items, pos=pos)
 
 
-def array_empty(reading: Reading, pos: int) -> ast.ArrayExpr:
+def array_empty(ctx: ParseContext, pos: int) -> ast.ArrayExpr:
     return ast.ArrayExpr((), pos=pos)
 
 
-def array_items(reading: Reading, pos: int, items: list[ast.Expr]) -> ast.ArrayExpr:
+def array_items(ctx: ParseContext, pos: int, items: list[ast.Expr]) -> ast.ArrayExpr:
     return ast.ArrayExpr(tuple(items), pos=pos)
 
 
-def cast(reading: Reading, pos: int, arg: ast.Expr, type_: ast.TypeName) -> ast.Expr:
+def cast(ctx: ParseContext, pos: int, arg: ast.Expr, type_: ast.TypeName) -> ast.Expr:
     return ast.Cast(arg, type_, pos=pos)
 
 
-def default(reading: Reading, pos: int) -> ast.Expr:
+def default(ctx: ParseContext, pos: int) -> ast.Expr:
     return ast.Default(pos=pos)
 
 
-def subscript(reading: Reading, pos: int, base: ast.Expr, index: ast.Expr) -> ast.Expr:
+def subscript(ctx: ParseContext, pos: int, base: ast.Expr, index: ast.Expr) -> ast.Expr:
     return ast.Subscript(base, index, pos=pos)
 
 
 def array_slice(
-    reading: Reading, pos: int, base: ast.Expr, lower: ast.Expr | None, upper: ast.Expr | None
+    ctx: ParseContext, pos: int, base: ast.Expr, lower: ast.Expr | None, upper: ast.Expr | None
 ) -> ast.Expr:
     return ast.Slice(base, lower, upper, pos=pos)
 
 
-def field_select(reading: Reading, pos: int, base: ast.Expr, field: Token) -> ast.Expr:
+def field_select(ctx: ParseContext, pos: int, base: ast.Expr, field: Token) -> ast.Expr:
     return ast.FieldSelect(base, field.value, pos=pos)
 
 
-def field_star(reading: Reading, pos: int, base: ast.Expr, _star: Token) -> ast.Expr:
+def field_star(ctx: ParseContext, pos: int, base: ast.Expr, _star: Token) -> ast.Expr:
     return ast.FieldSelect(base, "*", pos=pos)
 
 
-def literal_named(reading: Reading, pos: int, parts: list[str], text: Token) -> ast.Expr:
-    type_ = plain_type(reading, pos, parts, quoted=reading.sql[pos - 1] == '"')
-    return literal_builtin(reading, pos, type_, text)
+def literal_named(ctx: ParseContext, pos: int, parts: list[str], text: Token) -> ast.Expr:
+    type_ = plain_type(ctx, pos, parts, quoted=ctx.sql[pos - 1] == '"')
+    return literal_builtin(ctx, pos, type_, text)
 
 
 def literal_modified(
-    reading: Reading, pos: int, parts: list[str], modifiers: list[ast.Expr], text: Token
+    ctx: ParseContext, pos: int, parts: list[str], modifiers: list[ast.Expr], text: Token
 ) -> ast.Expr:
-    type_ = plain_type(reading, pos, parts, modifiers, quoted=reading.sql[pos - 1] == '"')
-    return literal_builtin(reading, pos, type_, text)
+    type_ = plain_type(ctx, pos, parts, modifiers, quoted=ctx.sql[pos - 1] == '"')
+    return literal_builtin(ctx, pos, type_, text)
 
 
-def literal_builtin(reading: Reading, pos: int, type_: ast.TypeName, text: Token) -> ast.Expr:
+def literal_builtin(ctx: ParseContext, pos: int, type_: ast.TypeName, text: Token) -> ast.Expr:
     return ast.Cast(ast.Literal("string", text.value, pos=text.start + 1), type_, pos=pos)
 
 
 def literal_interval(
-    reading: Reading, pos: int, text: Token, fields: tuple[str, Token | None] | None
+    ctx: ParseContext, pos: int, text: Token, fields: tuple[str, Token | None] | None
 ) -> ast.Expr:
-    type_ = (
-        ast.TypeName(("interval",), pos=pos) if fields is None else type_interval_fields(reading, pos, fields)
-    )
-    return literal_builtin(reading, pos, type_, text)
+    type_ = ast.TypeName(("interval",), pos=pos) if fields is None else type_interval_fields(ctx, pos, fields)
+    return literal_builtin(ctx, pos, type_, text)
 
 
-def literal_interval_precision(reading: Reading, pos: int, precision: Token, text: Token) -> ast.Expr:
-    return literal_builtin(reading, pos, type_interval_precision(reading, pos, precision), text)
+def literal_interval_precision(ctx: ParseContext, pos: int, precision: Token, text: Token) -> ast.Expr:
+    return literal_builtin(ctx, pos, type_interval_precision(ctx, pos, precision), text)
 
 
 def case(
-    reading: Reading, pos: int, operand: ast.Expr | None, whens: list[ast.When], otherwise: ast.Expr | None
+    ctx: ParseContext, pos: int, operand: ast.Expr | None, whens: list[ast.When], otherwise: ast.Expr | None
 ) -> ast.Expr:
     return ast.Case(operand, tuple(whens), otherwise, pos=pos)
 
 
-def when(reading: Reading, pos: int, condition: ast.Expr, result: ast.Expr) -> ast.When:
+def when(ctx: ParseContext, pos: int, condition: ast.Expr, result: ast.Expr) -> ast.When:
     return ast.When(condition, result, pos=pos)

@@ -8,7 +8,7 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
 
 
@@ -24,20 +24,20 @@ class Tail(NamedTuple):
 Row = list[ast.Expr]
 
 
-def query_plain(reading: Reading, pos: int, body: ast.QueryBody) -> ast.Query:
+def query_plain(ctx: ParseContext, pos: int, body: ast.QueryBody) -> ast.Query:
     return ast.Query(body, pos=pos)
 
 
-def query_with(reading: Reading, pos: int, with_: list[ast.CommonTable], body: ast.QueryBody) -> ast.Query:
-    return query_with_tail(reading, pos, with_, body, [])
+def query_with(ctx: ParseContext, pos: int, with_: list[ast.CommonTable], body: ast.QueryBody) -> ast.Query:
+    return query_with_tail(ctx, pos, with_, body, [])
 
 
-def query_tail(reading: Reading, pos: int, body: ast.QueryBody, tails: list[Tail]) -> ast.Query:
-    return query_with_tail(reading, pos, None, body, tails)
+def query_tail(ctx: ParseContext, pos: int, body: ast.QueryBody, tails: list[Tail]) -> ast.Query:
+    return query_with_tail(ctx, pos, None, body, tails)
 
 
 def query_with_tail(
-    reading: Reading, pos: int, with_: list[ast.CommonTable] | None, body: ast.QueryBody, tails: list[Tail]
+    ctx: ParseContext, pos: int, with_: list[ast.CommonTable] | None, body: ast.QueryBody, tails: list[Tail]
 ) -> ast.Query:
     order_by: tuple[ast.SortKey, ...] = ()
     limit: ast.Expr | None = None
@@ -48,7 +48,7 @@ def query_with_tail(
     for tail in tails:
         clause = "LIMIT" if tail.clause == "FETCH" else tail.clause
         if clause == "ORDER" and seen:
-            raise reading.fail(tail.pos)
+            raise ctx.fail(tail.pos)
         if clause in seen and clause != "LOCK":
             raise sql_error("42601", f"multiple {clause} clauses not allowed", position=tail.pos)
         seen.append(clause)
@@ -66,44 +66,44 @@ def query_with_tail(
     return ast.Query(body, ctes, order_by, limit, offset, with_ties, tuple(locking), pos=pos)
 
 
-def set_distinct(reading: Reading, pos: int) -> bool:
+def set_distinct(ctx: ParseContext, pos: int) -> bool:
     return False
 
 
-def set_all(reading: Reading, pos: int) -> bool:
+def set_all(ctx: ParseContext, pos: int) -> bool:
     return True
 
 
-def union_op(reading: Reading, pos: int, word: Token) -> Token:
+def union_op(ctx: ParseContext, pos: int, word: Token) -> Token:
     return word
 
 
 def intersect(
-    reading: Reading, pos: int, left: ast.QueryBody, all_: bool, right: ast.QueryBody
+    ctx: ParseContext, pos: int, left: ast.QueryBody, all_: bool, right: ast.QueryBody
 ) -> ast.SetOperation:
-    return _chained(reading, ast.SetOperation("INTERSECT", all_, (left, right), pos=pos))
+    return _extend_chain(ctx, ast.SetOperation("INTERSECT", all_, (left, right), pos=pos))
 
 
 def set_operation(
-    reading: Reading, pos: int, left: ast.QueryBody, word: Token, all_: bool, right: ast.QueryBody
+    ctx: ParseContext, pos: int, left: ast.QueryBody, word: Token, all_: bool, right: ast.QueryBody
 ) -> ast.SetOperation:
     op: Final = "UNION" if word.kind == "UNION" else "EXCEPT"
-    return _chained(reading, ast.SetOperation(op, all_, (left, right), pos=pos))
+    return _extend_chain(ctx, ast.SetOperation(op, all_, (left, right), pos=pos))
 
 
-def _chained(reading: Reading, pair: ast.SetOperation) -> ast.SetOperation:
+def _extend_chain(ctx: ParseContext, pair: ast.SetOperation) -> ast.SetOperation:
     """Append the right operand to the left one if that is a chain of the same operator."""
     left, right = pair.operands
     if isinstance(left, ast.SetOperation) and (left.op, left.all) == (pair.op, pair.all):
         cast(list[ast.QueryBody], left.operands).append(right)
         return left
     msgspec.structs.force_setattr(pair, "operands", [left, right])
-    reading.set_operations.append(pair)
+    ctx.set_operations.append(pair)
     return pair
 
 
 def with_clause(
-    reading: Reading, pos: int, recursive: Token | None, tables: list[ast.CommonTable]
+    ctx: ParseContext, pos: int, recursive: Token | None, tables: list[ast.CommonTable]
 ) -> list[ast.CommonTable]:
     if recursive is not None:
         tables = [msgspec.structs.replace(table, recursive=True) for table in tables]
@@ -111,7 +111,7 @@ def with_clause(
 
 
 def common_table(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     name: Token,
     columns: list[str] | None,
@@ -125,14 +125,14 @@ def common_table(
     )
 
 
-def search_clause(reading: Reading, pos: int, order: Token, by: list[str], column: str) -> ast.Search:
+def search_clause(ctx: ParseContext, pos: int, order: Token, by: list[str], column: str) -> ast.Search:
     if order.value not in ("depth", "breadth"):
-        raise reading.fail(order.start + 1)
+        raise ctx.fail(order.start + 1)
     return ast.Search(order.value == "depth", tuple(by), column, pos=pos)
 
 
 def cycle_clause(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     by: list[str],
     mark: str,
@@ -144,80 +144,80 @@ def cycle_clause(
     return ast.Cycle(tuple(by), mark, marked, unmarked, path, pos=pos)
 
 
-def tail_order(reading: Reading, pos: int, keys: list[ast.SortKey]) -> Tail:
+def tail_order(ctx: ParseContext, pos: int, keys: list[ast.SortKey]) -> Tail:
     return Tail("ORDER", pos, tuple(keys))
 
 
-def tail_limit(reading: Reading, pos: int, count: ast.Expr | None) -> Tail:
+def tail_limit(ctx: ParseContext, pos: int, count: ast.Expr | None) -> Tail:
     return Tail("LIMIT", pos, count)
 
 
-def tail_offset(reading: Reading, pos: int, count: ast.Expr, _word: None) -> Tail:
+def tail_offset(ctx: ParseContext, pos: int, count: ast.Expr, _word: None) -> Tail:
     return Tail("OFFSET", pos, count)
 
 
 def tail_fetch(
-    reading: Reading, pos: int, _first: None, count: ast.Expr | None, _rows: None, ties: bool
+    ctx: ParseContext, pos: int, _first: None, count: ast.Expr | None, _rows: None, ties: bool
 ) -> Tail:
     return Tail("FETCH", pos, count or ast.Literal("integer", 1, pos=pos), ties)
 
 
-def tail_lock(reading: Reading, pos: int, strength: Any, of: list[ast.Name] | None, wait: Any) -> Tail:
+def tail_lock(ctx: ParseContext, pos: int, strength: Any, of: list[ast.Name] | None, wait: Any) -> Tail:
     return Tail("LOCK", pos, ast.Locking(strength, tuple(of or ()), wait or "BLOCK", pos=pos))
 
 
-def row_word(reading: Reading, pos: int) -> None:
+def row_word(ctx: ParseContext, pos: int) -> None:
     return None
 
 
-def first_word(reading: Reading, pos: int) -> None:
+def first_word(ctx: ParseContext, pos: int) -> None:
     return None
 
 
-def lock_update(reading: Reading, pos: int) -> str:
+def lock_update(ctx: ParseContext, pos: int) -> str:
     return "UPDATE"
 
 
-def lock_no_key_update(reading: Reading, pos: int) -> str:
+def lock_no_key_update(ctx: ParseContext, pos: int) -> str:
     return "NO KEY UPDATE"
 
 
-def lock_share(reading: Reading, pos: int) -> str:
+def lock_share(ctx: ParseContext, pos: int) -> str:
     return "SHARE"
 
 
-def lock_key_share(reading: Reading, pos: int) -> str:
+def lock_key_share(ctx: ParseContext, pos: int) -> str:
     return "KEY SHARE"
 
 
-def lock_nowait(reading: Reading, pos: int) -> str:
+def lock_nowait(ctx: ParseContext, pos: int) -> str:
     return "NOWAIT"
 
 
-def lock_skip(reading: Reading, pos: int) -> str:
+def lock_skip(ctx: ParseContext, pos: int) -> str:
     return "SKIP LOCKED"
 
 
-def sort_key(reading: Reading, pos: int, expr: ast.Expr, descending: bool | None, nulls: Any) -> ast.SortKey:
+def sort_key(ctx: ParseContext, pos: int, expr: ast.Expr, descending: bool | None, nulls: Any) -> ast.SortKey:
     return ast.SortKey(expr, bool(descending), nulls, pos=pos)
 
 
-def sort_using(reading: Reading, pos: int, op: Token) -> bool:
+def sort_using(ctx: ParseContext, pos: int, op: Token) -> bool:
     if op.value not in ("<", ">"):
         raise sql_error("42809", f"operator {op.value} is not a valid ordering operator", position=pos)
     return op.value == ">"
 
 
-def nulls_first(reading: Reading, pos: int) -> str:
+def nulls_first(ctx: ParseContext, pos: int) -> str:
     return "FIRST"
 
 
-def nulls_last(reading: Reading, pos: int) -> str:
+def nulls_last(ctx: ParseContext, pos: int) -> str:
     return "LAST"
 
 
 def select(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     distinct: list[ast.Expr] | None,
     targets: list[ast.Target] | None,
@@ -244,55 +244,55 @@ def select(
     )
 
 
-def into(reading: Reading, pos: int, persistence: Any, name: ast.Name) -> ast.Into:
+def into(ctx: ParseContext, pos: int, persistence: Any, name: ast.Name) -> ast.Into:
     return ast.Into(name, persistence or "PERMANENT", pos=pos)
 
 
-def distinct_plain(reading: Reading, pos: int) -> Row:
+def distinct_plain(ctx: ParseContext, pos: int) -> Row:
     return []
 
 
-def distinct_on(reading: Reading, pos: int, keys: Row) -> Row:
+def distinct_on(ctx: ParseContext, pos: int, keys: Row) -> Row:
     return keys
 
 
-def target_plain(reading: Reading, pos: int, expr: ast.Expr) -> ast.Target:
-    return ast.Target(expr, end=reading.lookahead.start, pos=pos)
+def target_plain(ctx: ParseContext, pos: int, expr: ast.Expr) -> ast.Target:
+    return ast.Target(expr, end=ctx.lookahead.start, pos=pos)
 
 
-def target_alias(reading: Reading, pos: int, expr: ast.Expr, alias: Token) -> ast.Target:
+def target_alias(ctx: ParseContext, pos: int, expr: ast.Expr, alias: Token) -> ast.Target:
     return ast.Target(expr, alias.value, pos=pos)
 
 
-def target_star(reading: Reading, pos: int) -> ast.Target:
+def target_star(ctx: ParseContext, pos: int) -> ast.Target:
     return ast.Target(ast.Star(pos=pos), pos=pos)
 
 
-def group_by(reading: Reading, pos: int, items: Row) -> Row:
+def group_by(ctx: ParseContext, pos: int, items: Row) -> Row:
     return items
 
 
-def group_by_distinct(reading: Reading, pos: int, items: Row) -> Row:
+def group_by_distinct(ctx: ParseContext, pos: int, items: Row) -> Row:
     return [ast.GroupingSet("DISTINCT", (), pos=pos), *items]
 
 
-def group_rollup(reading: Reading, pos: int, items: Row) -> ast.Expr:
+def group_rollup(ctx: ParseContext, pos: int, items: Row) -> ast.Expr:
     return ast.GroupingSet("ROLLUP", tuple(items), pos=pos)
 
 
-def group_cube(reading: Reading, pos: int, items: Row) -> ast.Expr:
+def group_cube(ctx: ParseContext, pos: int, items: Row) -> ast.Expr:
     return ast.GroupingSet("CUBE", tuple(items), pos=pos)
 
 
-def group_sets(reading: Reading, pos: int, items: Row) -> ast.Expr:
+def group_sets(ctx: ParseContext, pos: int, items: Row) -> ast.Expr:
     return ast.GroupingSet("SETS", tuple(items), pos=pos)
 
 
-def group_nothing(reading: Reading, pos: int) -> ast.Expr:
+def group_nothing(ctx: ParseContext, pos: int) -> ast.Expr:
     return ast.GroupingSet("SETS", (ast.RowExpr((), pos=pos),), pos=pos)
 
 
-def values(reading: Reading, pos: int, rows: list[Row]) -> ast.Values:
+def values(ctx: ParseContext, pos: int, rows: list[Row]) -> ast.Values:
     width = len(rows[0])
     for row in rows:
         if len(row) != width:
@@ -301,5 +301,5 @@ def values(reading: Reading, pos: int, rows: list[Row]) -> ast.Values:
     return ast.Values(tuple(tuple(row) for row in rows), pos=pos)
 
 
-def table_command(reading: Reading, pos: int, name: ast.Name) -> ast.Select:
+def table_command(ctx: ParseContext, pos: int, name: ast.Name) -> ast.Select:
     return ast.Select((ast.Target(ast.Star(pos=pos), pos=pos),), (ast.TableRef(name, pos=name.pos),), pos=pos)

@@ -8,8 +8,8 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.actions.objects import sequence_definition
-from txndb.sql.parse.actions.reading import Reading
 from txndb.sql.parse.partitiontree import PartitionBy
 from txndb.sql.parse.tokens import Token
 
@@ -43,8 +43,8 @@ class Collation(NamedTuple):
     name: ast.Name
 
 
-class Effect(NamedTuple):
-    """Of ON DELETE and ON UPDATE, with the columns it concerns; or a kind of MATCH."""
+class KeyAction(NamedTuple):
+    """An ON DELETE or ON UPDATE action with its column list, or a MATCH type."""
 
     name: str
     columns: tuple[str, ...]
@@ -52,7 +52,7 @@ class Effect(NamedTuple):
 
 
 class Attribute(NamedTuple):
-    """What follows a constraint: DEFERRABLE, NOT VALID and their like."""
+    """A constraint attribute, such as DEFERRABLE or NOT VALID."""
 
     name: str
     pos: int
@@ -68,7 +68,7 @@ _KINDS: Final[dict[type, str]] = {
 
 
 def deferral_of(attributes: list[Attribute]) -> ast.Deferral:
-    """What they say together of when a constraint is checked; 42601 where they contradict each other."""
+    """Return when a constraint with these attributes is checked. Raise 42601 if they contradict each other."""
     names = {attribute.name for attribute in attributes}
     if names >= {"DEFERRABLE", "NOT DEFERRABLE"} or names >= {"DEFERRED", "IMMEDIATE"}:
         raise sql_error("42601", "conflicting constraint properties", position=attributes[-1].pos)
@@ -79,7 +79,7 @@ def deferral_of(attributes: list[Attribute]) -> ast.Deferral:
 
 
 def _with_attributes(constraint: ast.Constraint, attributes: list[Attribute]) -> ast.Constraint:
-    """The constraint as they make it; 0A000 for what its kind cannot be."""
+    """Apply the attributes to a constraint. Raise 0A000 for one that this kind of constraint does not allow."""
     changes: dict[str, object] = {}
     kind = _KINDS.get(type(constraint), "NOT NULL")
     deferral = deferral_of(attributes)
@@ -96,7 +96,7 @@ def _with_attributes(constraint: ast.Constraint, attributes: list[Attribute]) ->
 
 
 def _constraints(items: list[Any]) -> tuple[ast.Constraint, ...]:
-    """A column's constraints, each with the attributes that follow it."""
+    """Return a column's constraints, each combined with the attributes that follow it."""
     made: list[ast.Constraint] = []
     given: list[list[Attribute]] = []
     for item in items:
@@ -112,7 +112,7 @@ def _constraints(items: list[Any]) -> tuple[ast.Constraint, ...]:
 
 
 def create_table(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     persistence: Any,
     if_not_exists: bool | None,
@@ -143,52 +143,54 @@ def create_table(
     )
 
 
-def unlogged(reading: Reading, pos: int) -> str:
+def unlogged(ctx: ParseContext, pos: int) -> str:
     return "UNLOGGED"
 
 
-def temp_word(reading: Reading, pos: int) -> None:
+def temp_word(ctx: ParseContext, pos: int) -> None:
     return None
 
 
-def temporary(reading: Reading, pos: int, _word: None) -> str:
+def temporary(ctx: ParseContext, pos: int, _word: None) -> str:
     return "TEMPORARY"
 
 
-def option_with(reading: Reading, pos: int, parameters: list[ast.StorageParameter]) -> TableOption:
+def option_with(ctx: ParseContext, pos: int, parameters: list[ast.StorageParameter]) -> TableOption:
     return TableOption(parameters)
 
 
-def option_ignored(reading: Reading, pos: int, *_: object) -> TableOption:
+def option_ignored(ctx: ParseContext, pos: int, *_: object) -> TableOption:
     return TableOption([])
 
 
-def option_on_commit(reading: Reading, pos: int, act: str) -> TableOption:
+def option_on_commit(ctx: ParseContext, pos: int, act: str) -> TableOption:
     return TableOption([], on_commit=act, pos=pos)
 
 
-def on_commit_drop(reading: Reading, pos: int) -> str:
+def on_commit_drop(ctx: ParseContext, pos: int) -> str:
     return "DROP"
 
 
-def on_commit_delete(reading: Reading, pos: int) -> str:
+def on_commit_delete(ctx: ParseContext, pos: int) -> str:
     return "DELETE ROWS"
 
 
-def on_commit_preserve(reading: Reading, pos: int) -> str:
+def on_commit_preserve(ctx: ParseContext, pos: int) -> str:
     return "PRESERVE ROWS"
 
 
-def option_tablespace(reading: Reading, pos: int, name: Token) -> TableOption:
+def option_tablespace(ctx: ParseContext, pos: int, name: Token) -> TableOption:
     return TableOption([], name.value)
 
 
-def storage_parameter(reading: Reading, pos: int, name: list[str], value: str | None) -> ast.StorageParameter:
+def storage_parameter(
+    ctx: ParseContext, pos: int, name: list[str], value: str | None
+) -> ast.StorageParameter:
     return ast.StorageParameter(".".join(name), value, pos=pos)
 
 
 def column_def(
-    reading: Reading, pos: int, name: Token, type_: ast.TypeName, items: list[Any] | None
+    ctx: ParseContext, pos: int, name: Token, type_: ast.TypeName, items: list[Any] | None
 ) -> ast.ColumnDef:
     collations = [i.name for i in items or () if isinstance(i, Collation)]
     constraints = _constraints(items or [])
@@ -197,61 +199,61 @@ def column_def(
     return ast.ColumnDef(name.value, type_, constraints, collations[0] if collations else None, pos=pos)
 
 
-def column_collate(reading: Reading, pos: int, name: ast.Name) -> Collation:
+def column_collate(ctx: ParseContext, pos: int, name: ast.Name) -> Collation:
     return Collation(msgspec.structs.replace(name, pos=pos))
 
 
-def named_constraint(reading: Reading, pos: int, name: Token, constraint: ast.Constraint) -> ast.Constraint:
+def named_constraint(ctx: ParseContext, pos: int, name: Token, constraint: ast.Constraint) -> ast.Constraint:
     return msgspec.structs.replace(constraint, name=name.value, pos=pos)
 
 
-def not_null(reading: Reading, pos: int) -> ast.Constraint:
+def not_null(ctx: ParseContext, pos: int) -> ast.Constraint:
     return ast.NotNull(None, pos=pos)
 
 
-def null_allowed(reading: Reading, pos: int) -> ast.Constraint:
+def null_allowed(ctx: ParseContext, pos: int) -> ast.Constraint:
     return ast.NotNull(None, True, pos=pos)
 
 
-def default_value(reading: Reading, pos: int, expr: ast.Expr) -> ast.Constraint:
+def default_value(ctx: ParseContext, pos: int, expr: ast.Expr) -> ast.Constraint:
     return ast.DefaultValue(None, expr, pos=pos)
 
 
-def column_unique(reading: Reading, pos: int, distinct: bool | None, _with: None) -> ast.Constraint:
+def column_unique(ctx: ParseContext, pos: int, distinct: bool | None, _with: None) -> ast.Constraint:
     return ast.Unique(None, nulls_distinct=distinct is not False, pos=pos)
 
 
-def column_primary(reading: Reading, pos: int, _with: None) -> ast.Constraint:
+def column_primary(ctx: ParseContext, pos: int, _with: None) -> ast.Constraint:
     return ast.PrimaryKey(None, pos=pos)
 
 
 def check(
-    reading: Reading, pos: int, opening: Token, expr: ast.Expr, closing: Token, alone: bool | None
+    ctx: ParseContext, pos: int, opening: Token, expr: ast.Expr, closing: Token, alone: bool | None
 ) -> ast.Constraint:
     return ast.Check(
-        None, expr, reading.sql[opening.end : closing.start].strip(), no_inherit=bool(alone), pos=pos
+        None, expr, ctx.sql[opening.end : closing.start].strip(), no_inherit=bool(alone), pos=pos
     )
 
 
 def column_references(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     table: ast.Name,
     referenced: list[str] | None,
-    match: Effect | None,
+    match: KeyAction | None,
     actions: list[Any] | None,
 ) -> ast.Constraint:
-    return foreign_key(reading, pos, [], table, referenced, match, actions)
+    return foreign_key(ctx, pos, [], table, referenced, match, actions)
 
 
 def foreign_key(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     columns: list[str],
     table: ast.Name,
     referenced: list[str] | None,
-    match: Effect | None,
-    actions: list[tuple[str, Effect]] | None,
+    match: KeyAction | None,
+    actions: list[tuple[str, KeyAction]] | None,
 ) -> ast.Constraint:
     chosen = dict(actions or ())
     if len(chosen) < len(actions or ()):
@@ -275,98 +277,98 @@ def foreign_key(
     )
 
 
-def match_kind(reading: Reading, pos: int, word: Token) -> Effect:
-    return Effect(word.kind, (), pos)
+def match_kind(ctx: ParseContext, pos: int, word: Token) -> KeyAction:
+    return KeyAction(word.kind, (), pos)
 
 
-def reference_match(reading: Reading, pos: int, kind: Effect) -> Effect:
+def reference_match(ctx: ParseContext, pos: int, kind: KeyAction) -> KeyAction:
     return kind._replace(pos=pos)
 
 
-def reference_delete(reading: Reading, pos: int, effect: Effect) -> tuple[str, Effect]:
+def reference_delete(ctx: ParseContext, pos: int, effect: KeyAction) -> tuple[str, KeyAction]:
     return ("DELETE", effect)
 
 
-def reference_update(reading: Reading, pos: int, effect: Effect) -> tuple[str, Effect]:
+def reference_update(ctx: ParseContext, pos: int, effect: KeyAction) -> tuple[str, KeyAction]:
     return ("UPDATE", effect._replace(pos=pos))
 
 
-def effect_no_action(reading: Reading, pos: int) -> Effect:
-    return Effect("NO ACTION", (), pos)
+def effect_no_action(ctx: ParseContext, pos: int) -> KeyAction:
+    return KeyAction("NO ACTION", (), pos)
 
 
-def effect_restrict(reading: Reading, pos: int) -> Effect:
-    return Effect("RESTRICT", (), pos)
+def effect_restrict(ctx: ParseContext, pos: int) -> KeyAction:
+    return KeyAction("RESTRICT", (), pos)
 
 
-def effect_cascade(reading: Reading, pos: int) -> Effect:
-    return Effect("CASCADE", (), pos)
+def effect_cascade(ctx: ParseContext, pos: int) -> KeyAction:
+    return KeyAction("CASCADE", (), pos)
 
 
-def effect_set_null(reading: Reading, pos: int, columns: list[str] | None) -> Effect:
-    return Effect("SET NULL", tuple(columns or ()), pos)
+def effect_set_null(ctx: ParseContext, pos: int, columns: list[str] | None) -> KeyAction:
+    return KeyAction("SET NULL", tuple(columns or ()), pos)
 
 
-def effect_set_default(reading: Reading, pos: int, columns: list[str] | None) -> Effect:
-    return Effect("SET DEFAULT", tuple(columns or ()), pos)
+def effect_set_default(ctx: ParseContext, pos: int, columns: list[str] | None) -> KeyAction:
+    return KeyAction("SET DEFAULT", tuple(columns or ()), pos)
 
 
 def identity(
-    reading: Reading, pos: int, always: bool, options: list[dict[str, Any]] | None
+    ctx: ParseContext, pos: int, always: bool, options: list[dict[str, Any]] | None
 ) -> ast.Constraint:
     return ast.Generated(
-        None, always, None, sequence_definition(reading, pos, options) if options else None, pos=pos
+        None, always, None, sequence_definition(ctx, pos, options) if options else None, pos=pos
     )
 
 
-def generated(reading: Reading, pos: int, always: bool, expr: ast.Expr) -> ast.Constraint:
+def generated(ctx: ParseContext, pos: int, always: bool, expr: ast.Expr) -> ast.Constraint:
     if not always:
         raise sql_error("42601", "for a generated column, GENERATED ALWAYS must be specified", position=pos)
     return ast.Generated(None, True, expr, pos=pos)
 
 
-def attribute_deferrable(reading: Reading, pos: int) -> Attribute:
+def attribute_deferrable(ctx: ParseContext, pos: int) -> Attribute:
     return Attribute("DEFERRABLE", pos)
 
 
-def attribute_not_deferrable(reading: Reading, pos: int) -> Attribute:
+def attribute_not_deferrable(ctx: ParseContext, pos: int) -> Attribute:
     return Attribute("NOT DEFERRABLE", pos)
 
 
-def attribute_deferred(reading: Reading, pos: int) -> Attribute:
+def attribute_deferred(ctx: ParseContext, pos: int) -> Attribute:
     return Attribute("DEFERRED", pos)
 
 
-def attribute_immediate(reading: Reading, pos: int) -> Attribute:
+def attribute_immediate(ctx: ParseContext, pos: int) -> Attribute:
     return Attribute("IMMEDIATE", pos)
 
 
-def attribute_not_valid(reading: Reading, pos: int) -> Attribute:
+def attribute_not_valid(ctx: ParseContext, pos: int) -> Attribute:
     return Attribute("NOT VALID", pos)
 
 
 def named_table_constraint(
-    reading: Reading, pos: int, name: Token, constraint: ast.Constraint, attributes: list[Attribute] | None
+    ctx: ParseContext, pos: int, name: Token, constraint: ast.Constraint, attributes: list[Attribute] | None
 ) -> list[ast.Constraint]:
-    return [_with_attributes(named_constraint(reading, pos, name, constraint), attributes or [])]
+    return [_with_attributes(named_constraint(ctx, pos, name, constraint), attributes or [])]
 
 
 def plain_table_constraint(
-    reading: Reading, pos: int, constraint: ast.Constraint, attributes: list[Attribute] | None
+    ctx: ParseContext, pos: int, constraint: ast.Constraint, attributes: list[Attribute] | None
 ) -> list[ast.Constraint]:
     return [_with_attributes(constraint, attributes or [])]
 
 
-def like_part(reading: Reading, pos: int, word: Token) -> str:
+def like_part(ctx: ParseContext, pos: int, word: Token) -> str:
     return word.kind
 
 
-def like_option(reading: Reading, pos: int, word: Token, part: str) -> tuple[bool, str]:
+def like_option(ctx: ParseContext, pos: int, word: Token, part: str) -> tuple[bool, str]:
     return word.kind == "INCLUDING", part
 
 
 def like_table(
-    reading: Reading, pos: int, table: ast.Name, options: list[tuple[bool, str]] | None
+    ctx: ParseContext, pos: int, table: ast.Name, options: list[tuple[bool, str]] | None
 ) -> ast.LikeTable:
     including: set[str] = set()
     for wanted, part in options or ():
@@ -376,20 +378,20 @@ def like_table(
 
 
 def table_primary_key(
-    reading: Reading, pos: int, columns: list[str], _with: None, _space: None
+    ctx: ParseContext, pos: int, columns: list[str], _with: None, _space: None
 ) -> ast.Constraint:
     return ast.PrimaryKey(None, tuple(columns), pos=pos)
 
 
 def table_unique(
-    reading: Reading, pos: int, distinct: bool | None, columns: list[str], _with: None, _space: None
+    ctx: ParseContext, pos: int, distinct: bool | None, columns: list[str], _with: None, _space: None
 ) -> ast.Constraint:
     return ast.Unique(None, tuple(columns), distinct is not False, pos=pos)
 
 
-def table_primary_index(reading: Reading, pos: int, index: Token) -> ast.Constraint:
+def table_primary_index(ctx: ParseContext, pos: int, index: Token) -> ast.Constraint:
     return ast.PrimaryKey(None, (), index.value, pos=pos)
 
 
-def table_unique_index(reading: Reading, pos: int, index: Token) -> ast.Constraint:
+def table_unique_index(ctx: ParseContext, pos: int, index: Token) -> ast.Constraint:
     return ast.Unique(None, (), True, index.value, pos=pos)

@@ -8,7 +8,7 @@ from typing import Final, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading, unsupported
+from txndb.sql.parse.actions.context import ParseContext, unsupported
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
 from txndb.sql.parse.routinetree import (
     AlterTrigger,
@@ -22,7 +22,7 @@ _STATES: Final = {"ENABLE": "O", "DISABLE": "D", "ALWAYS": "A", "REPLICA": "R"}
 
 
 def trigger_head(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     or_replace: bool | None,
     constraint: Token | None,
@@ -46,36 +46,36 @@ def trigger_head(
     )
 
 
-def unsupported_trigger_from(reading: Reading, pos: int, *_: object) -> NoReturn:
+def unsupported_trigger_from(ctx: ParseContext, pos: int, *_: object) -> NoReturn:
     unsupported("FROM of a constraint trigger is", pos)
 
 
 def trigger_event(
-    reading: Reading, pos: int, word: Token, columns: list[str] | None = None
+    ctx: ParseContext, pos: int, word: Token, columns: list[str] | None = None
 ) -> tuple[str, list[str]]:
     return word.kind, columns or []
 
 
-def transition(reading: Reading, pos: int, side: str, name: str) -> tuple[str, str]:
+def transition(ctx: ParseContext, pos: int, side: str, name: str) -> tuple[str, str]:
     if side not in ("old", "new"):
         raise sql_error("42601", f'syntax error at or near "{side}"', position=pos)
     return side, name
 
 
 def trigger_when(
-    reading: Reading, pos: int, opening: Token, condition: ast.Expr, closing: Token
+    ctx: ParseContext, pos: int, opening: Token, condition: ast.Expr, closing: Token
 ) -> ast.Check:
-    return ast.Check(None, condition, reading.sql[opening.end : closing.start], pos=pos)
+    return ast.Check(None, condition, ctx.sql[opening.end : closing.start], pos=pos)
 
 
 def trigger_call(
-    reading: Reading, pos: int, _kind: str, name: ast.Name, given: list[str] | None
+    ctx: ParseContext, pos: int, _kind: str, name: ast.Name, given: list[str] | None
 ) -> tuple[ast.Name, tuple[str, ...]]:
     return name, tuple(given or ())
 
 
 def create_trigger(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     head: Callable[..., CreateTrigger],
     attributes: list[Attribute],
@@ -101,18 +101,20 @@ def create_trigger(
 
 
 def drop_trigger(
-    reading: Reading, pos: int, if_exists: bool | None, name: str, table: ast.Name, _cascade: bool | None
+    ctx: ParseContext, pos: int, if_exists: bool | None, name: str, table: ast.Name, _cascade: bool | None
 ) -> DropTrigger:
     return DropTrigger(name, table, bool(if_exists), pos=pos)
 
 
-def rename_trigger(reading: Reading, pos: int, name: str, table: ast.Name, new: str) -> AlterTrigger:
+def rename_trigger(ctx: ParseContext, pos: int, name: str, table: ast.Name, new: str) -> AlterTrigger:
     return AlterTrigger(name, table, new, pos=pos)
 
 
-def comment_trigger(reading: Reading, pos: int, name: str, table: ast.Name, text: str | None) -> AlterTrigger:
+def comment_trigger(
+    ctx: ParseContext, pos: int, name: str, table: ast.Name, text: str | None
+) -> AlterTrigger:
     return AlterTrigger(name, table, comment=text or "", pos=pos)
 
 
-def enable_trigger(reading: Reading, pos: int, state: str, name: str | None) -> EnableTrigger:
+def enable_trigger(ctx: ParseContext, pos: int, state: str, name: str | None) -> EnableTrigger:
     return EnableTrigger(name, _STATES[state], pos=pos)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.actions.words import constant_integer
 from txndb.sql.parse.tokens import Token
 
@@ -33,21 +33,25 @@ INTERVAL_FIELDS: Final = frozenset(
 
 
 def plain_type(
-    reading: Reading, pos: int, parts: Sequence[str], modifiers: Sequence[ast.Expr] = (), quoted: bool = False
+    ctx: ParseContext,
+    pos: int,
+    parts: Sequence[str],
+    modifiers: Sequence[ast.Expr] = (),
+    quoted: bool = False,
 ) -> ast.TypeName:
     name = parts[0]
     if quoted or len(parts) > 1:
         return ast.TypeName(tuple(parts), tuple(modifiers), pos=pos)
     if name == "float":
-        return _float(reading, pos, modifiers)
+        return _float(ctx, pos, modifiers)
     canonical = _CANONICAL.get(name, name)
     if not modifiers and (canonical == "bpchar" != name or name == "bit"):
         modifiers = (ast.Literal("integer", 1, pos=pos),)
     return ast.TypeName((canonical,), tuple(modifiers), pos=pos)
 
 
-def _float(reading: Reading, pos: int, modifiers: Sequence[ast.Expr]) -> ast.TypeName:
-    """float(p): p is the least number of bits (manual 8.1.3)."""
+def _float(ctx: ParseContext, pos: int, modifiers: Sequence[ast.Expr]) -> ast.TypeName:
+    """Resolve float(p), where p is the minimum precision in bits (manual 8.1.3)."""
     if not modifiers:
         return ast.TypeName(("float8",), pos=pos)
     bits = modifiers[0].value if isinstance(modifiers[0], ast.Literal) else None
@@ -59,88 +63,88 @@ def _float(reading: Reading, pos: int, modifiers: Sequence[ast.Expr]) -> ast.Typ
     return ast.TypeName(("float4" if bits <= 24 else "float8",), pos=pos)
 
 
-def type_word(reading: Reading, pos: int, word: Token) -> Token:
+def type_word(ctx: ParseContext, pos: int, word: Token) -> Token:
     return word
 
 
-def type_simple(reading: Reading, pos: int, word: Token) -> ast.TypeName:
-    return plain_type(reading, pos, (word.value,), quoted=reading.sql[word.start] == '"')
+def type_simple(ctx: ParseContext, pos: int, word: Token) -> ast.TypeName:
+    return plain_type(ctx, pos, (word.value,), quoted=ctx.sql[word.start] == '"')
 
 
-def type_modified(reading: Reading, pos: int, word: Token, modifiers: list[ast.Expr]) -> ast.TypeName:
-    return plain_type(reading, pos, (word.value,), modifiers, quoted=reading.sql[word.start] == '"')
+def type_modified(ctx: ParseContext, pos: int, word: Token, modifiers: list[ast.Expr]) -> ast.TypeName:
+    return plain_type(ctx, pos, (word.value,), modifiers, quoted=ctx.sql[word.start] == '"')
 
 
-def type_qualified(reading: Reading, pos: int, word: Token, rest: list[str]) -> ast.TypeName:
+def type_qualified(ctx: ParseContext, pos: int, word: Token, rest: list[str]) -> ast.TypeName:
     return ast.TypeName((word.value, *rest), pos=pos)
 
 
 def type_qualified_modified(
-    reading: Reading, pos: int, word: Token, rest: list[str], modifiers: list[ast.Expr]
+    ctx: ParseContext, pos: int, word: Token, rest: list[str], modifiers: list[ast.Expr]
 ) -> ast.TypeName:
     return ast.TypeName((word.value, *rest), tuple(modifiers), pos=pos)
 
 
-def type_array(reading: Reading, pos: int, type_: ast.TypeName, bounds: list[None]) -> ast.TypeName:
+def type_array(ctx: ParseContext, pos: int, type_: ast.TypeName, bounds: list[None]) -> ast.TypeName:
     return ast.TypeName(type_.parts, type_.modifiers, len(bounds), type_.fields, pos=pos)
 
 
-def type_array_word(reading: Reading, pos: int, type_: ast.TypeName, bound: None) -> ast.TypeName:
-    return type_array(reading, pos, type_, [None])
+def type_array_word(ctx: ParseContext, pos: int, type_: ast.TypeName, bound: None) -> ast.TypeName:
+    return type_array(ctx, pos, type_, [None])
 
 
-def type_double(reading: Reading, pos: int) -> ast.TypeName:
+def type_double(ctx: ParseContext, pos: int) -> ast.TypeName:
     return ast.TypeName(("float8",), pos=pos)
 
 
-def char_word(reading: Reading, pos: int) -> None:
+def char_word(ctx: ParseContext, pos: int) -> None:
     return None
 
 
-def type_varchar(reading: Reading, pos: int, _word: None, modifiers: list[ast.Expr] | None) -> ast.TypeName:
+def type_varchar(ctx: ParseContext, pos: int, _word: None, modifiers: list[ast.Expr] | None) -> ast.TypeName:
     return ast.TypeName(("varchar",), tuple(modifiers or ()), pos=pos)
 
 
-def type_varbit(reading: Reading, pos: int, modifiers: list[ast.Expr] | None) -> ast.TypeName:
+def type_varbit(ctx: ParseContext, pos: int, modifiers: list[ast.Expr] | None) -> ast.TypeName:
     return ast.TypeName(("varbit",), tuple(modifiers or ()), pos=pos)
 
 
-def time_word(reading: Reading, pos: int, word: Token) -> str:
+def time_word(ctx: ParseContext, pos: int, word: Token) -> str:
     return word.value
 
 
 def type_time(
-    reading: Reading, pos: int, word: str, precision: int | None, zone: bool | None
+    ctx: ParseContext, pos: int, word: str, precision: int | None, zone: bool | None
 ) -> ast.TypeName:
     modifiers = () if precision is None else (ast.Literal("integer", precision, pos=pos),)
     return ast.TypeName((word + "tz" if zone else word,), modifiers, pos=pos)
 
 
-def interval_unit(reading: Reading, pos: int, word: Token) -> Token:
+def interval_unit(ctx: ParseContext, pos: int, word: Token) -> Token:
     return word
 
 
-def interval_one(reading: Reading, pos: int, unit: Token, precision: Token | None = None) -> tuple[str, Any]:
-    return _fields(reading, unit.value, unit, precision)
+def interval_one(ctx: ParseContext, pos: int, unit: Token, precision: Token | None = None) -> tuple[str, Any]:
+    return _fields(ctx, unit.value, unit, precision)
 
 
 def interval_two(
-    reading: Reading, pos: int, unit: Token, last: Token, precision: Token | None = None
+    ctx: ParseContext, pos: int, unit: Token, last: Token, precision: Token | None = None
 ) -> tuple[str, Any]:
-    return _fields(reading, f"{unit.value} to {last.value}", last, precision)
+    return _fields(ctx, f"{unit.value} to {last.value}", last, precision)
 
 
-def _fields(reading: Reading, fields: str, last: Token, precision: Token | None) -> tuple[str, Any]:
+def _fields(ctx: ParseContext, fields: str, last: Token, precision: Token | None) -> tuple[str, Any]:
     """The fields of an INTERVAL, and the precision of its seconds."""
     if fields not in INTERVAL_FIELDS or (precision is not None and last.value != "second"):
         raise sql_error("42601", f'syntax error at or near "{last.value}"', position=last.start + 1)
     return fields, precision
 
 
-def type_interval_fields(reading: Reading, pos: int, fields: tuple[str, Token | None]) -> ast.TypeName:
-    precision = () if fields[1] is None else (constant_integer(reading, pos, fields[1]),)
+def type_interval_fields(ctx: ParseContext, pos: int, fields: tuple[str, Token | None]) -> ast.TypeName:
+    precision = () if fields[1] is None else (constant_integer(ctx, pos, fields[1]),)
     return ast.TypeName(("interval",), precision, fields=fields[0], pos=pos)
 
 
-def type_interval_precision(reading: Reading, pos: int, precision: Token) -> ast.TypeName:
-    return ast.TypeName(("interval",), (constant_integer(reading, pos, precision),), pos=pos)
+def type_interval_precision(ctx: ParseContext, pos: int, precision: Token) -> ast.TypeName:
+    return ast.TypeName(("interval",), (constant_integer(ctx, pos, precision),), pos=pos)

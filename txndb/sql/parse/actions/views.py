@@ -1,4 +1,4 @@
-"""Parser actions for changes of views."""
+"""Parser actions for CREATE VIEW and ALTER VIEW."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.routinetree import (
     AlterView,
     SetViewOptions,
@@ -22,7 +22,7 @@ def _pairs(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str],
 
 
 def view_head(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     or_replace: bool | None,
     persistence: Any,
@@ -41,35 +41,35 @@ def view_head(
 
 
 def create_view(
-    reading: Reading,
+    ctx: ParseContext,
     pos: int,
     head: Callable[..., ast.CreateView],
     as_: Token,
     query: ast.Query,
     check: ast.StorageParameter | None,
 ) -> ast.CreateView:
-    end = reading.lookahead.start if check is None else check.pos - 1
-    made = head(query, reading.sql[as_.end : end], as_.end, pos=pos)
+    end = ctx.lookahead.start if check is None else check.pos - 1
+    made = head(query, ctx.sql[as_.end : end], as_.end, pos=pos)
     return made if check is None else replace(made, options=made.options + _pairs([check]))
 
 
-def check_cascaded(reading: Reading, pos: int) -> ast.StorageParameter:
+def check_cascaded(ctx: ParseContext, pos: int) -> ast.StorageParameter:
     return ast.StorageParameter("check_option", "cascaded", pos=pos)
 
 
-def check_local(reading: Reading, pos: int) -> ast.StorageParameter:
+def check_local(ctx: ParseContext, pos: int) -> ast.StorageParameter:
     return ast.StorageParameter("check_option", "local", pos=pos)
 
 
 def alter_view(
-    reading: Reading, pos: int, kind: str, if_exists: bool | None, name: ast.Name, action: ast.AlterAction
+    ctx: ParseContext, pos: int, kind: str, if_exists: bool | None, name: ast.Name, action: ast.AlterAction
 ) -> AlterView:
     if kind == "SCHEMA":
-        raise reading.fail(None)
+        raise ctx.fail(None)
     return AlterView(kind, name, action, bool(if_exists), pos=pos)
 
 
 def view_options_change(
-    reading: Reading, pos: int, word: Token, options: list[ast.StorageParameter]
+    ctx: ParseContext, pos: int, word: Token, options: list[ast.StorageParameter]
 ) -> SetViewOptions:
     return SetViewOptions(_pairs(options), word.kind == "RESET", pos=pos)

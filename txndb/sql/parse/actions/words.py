@@ -7,72 +7,72 @@ from typing import Any
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast, precedence
-from txndb.sql.parse.actions.reading import Reading
+from txndb.sql.parse.actions.context import ParseContext
 from txndb.sql.parse.tokens import Token
 
 
-def list_first(reading: Reading, pos: int, item: Any) -> list[Any]:
+def list_first(ctx: ParseContext, pos: int, item: Any) -> list[Any]:
     return [item]
 
 
-def list_more(reading: Reading, pos: int, items: list[Any], item: Any) -> list[Any]:
+def list_more(ctx: ParseContext, pos: int, items: list[Any], item: Any) -> list[Any]:
     items.append(item)
     return items
 
 
-def list_first_value(reading: Reading, pos: int, item: Token) -> list[str]:
+def list_first_value(ctx: ParseContext, pos: int, item: Token) -> list[str]:
     return [item.value]
 
 
-def list_more_value(reading: Reading, pos: int, items: list[str], item: Token) -> list[str]:
+def list_more_value(ctx: ParseContext, pos: int, items: list[str], item: Token) -> list[str]:
     items.append(item.value)
     return items
 
 
-def empty_list(reading: Reading, pos: int) -> list[Any]:
+def empty_list(ctx: ParseContext, pos: int) -> list[Any]:
     return []
 
 
-def pass_one(reading: Reading, pos: int, item: Any) -> Any:
+def pass_one(ctx: ParseContext, pos: int, item: Any) -> Any:
     return item
 
 
-def pass_list(reading: Reading, pos: int, items: list[Any]) -> list[Any]:
+def pass_list(ctx: ParseContext, pos: int, items: list[Any]) -> list[Any]:
     return items
 
 
-def name(reading: Reading, pos: int, item: Token) -> str:
+def name(ctx: ParseContext, pos: int, item: Token) -> str:
     return item.value
 
 
-def string_value(reading: Reading, pos: int, item: Token) -> str:
+def string_value(ctx: ParseContext, pos: int, item: Token) -> str:
     return item.value
 
 
-def integer_value(reading: Reading, pos: int, item: Token) -> int:
+def integer_value(ctx: ParseContext, pos: int, item: Token) -> int:
     value = int(item.value) if len(item.value) <= 19 else 2**63
     if value >= 2**31:
         raise sql_error("22003", "integer out of range", position=pos)
     return value
 
 
-def negative_value(reading: Reading, pos: int, item: Token) -> int:
-    return -integer_value(reading, pos, item)
+def negative_value(ctx: ParseContext, pos: int, item: Token) -> int:
+    return -integer_value(ctx, pos, item)
 
 
-def true_(reading: Reading, pos: int) -> bool:
+def true_(ctx: ParseContext, pos: int) -> bool:
     return True
 
 
-def false_(reading: Reading, pos: int) -> bool:
+def false_(ctx: ParseContext, pos: int) -> bool:
     return False
 
 
-def none(reading: Reading, pos: int, *_ignored: object) -> None:
+def none(ctx: ParseContext, pos: int, *_ignored: object) -> None:
     return None
 
 
-def qname(reading: Reading, pos: int, parts: list[str]) -> ast.Name:
+def qname(ctx: ParseContext, pos: int, parts: list[str]) -> ast.Name:
     if len(parts) > 3:
         raise sql_error(
             "42601", f"improper qualified name (too many dotted names): {'.'.join(parts)}", position=pos
@@ -80,7 +80,7 @@ def qname(reading: Reading, pos: int, parts: list[str]) -> ast.Name:
     return ast.Name(tuple(parts), pos=pos)
 
 
-def constant_integer(reading: Reading, pos: int, token: Token) -> ast.Expr:
+def constant_integer(ctx: ParseContext, pos: int, token: Token) -> ast.Expr:
     if len(token.value) < 19:
         return ast.Literal("integer", int(token.value), pos=pos)
     return precedence.number(Decimal(token.value), pos)

@@ -1,1 +1,1 @@
-"""The syntax of PL/pgSQL: `statements.parse_body` makes a `tree.Routine` of a function's text."""
+"""The PL/pgSQL parser: `statements.parse_body` turns a function's text into a `tree.Routine`."""

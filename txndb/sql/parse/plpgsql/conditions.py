@@ -19,12 +19,11 @@ def _codes() -> dict[str, list[str]]:
 
 
 def is_sqlstate(text: str) -> bool:
-    """Whether it has the form of one."""
     return re.fullmatch("[0-9A-Z]{5}", text) is not None
 
 
 def codes_of(condition: str) -> list[str]:
-    """The SQLSTATEs of that name, or the one that it is; 42704."""
+    """Return the SQLSTATEs of a condition name, or the argument if it is a SQLSTATE. Raise 42704 if it is unknown."""
     found = [condition] if is_sqlstate(condition) else _codes().get(condition)
     if found is None:
         raise sql_error("42704", f'unrecognized exception condition "{condition}"')

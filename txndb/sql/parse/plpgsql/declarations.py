@@ -1,4 +1,4 @@
-"""DECLARE of PL/pgSQL, and the statements of its cursors."""
+"""Parsing of PL/pgSQL's DECLARE section and cursor statements."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from msgspec.structs import replace
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
-from txndb.sql.parse.plpgsql.reader import Reader, first_target
+from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
 from txndb.sql.parse.routinetree import TypeOfColumn
 
 _REFCURSOR: Final = ast.TypeName(("refcursor",))
 
 
-def read_declarations(r: Reader, label: str) -> tuple[int, ...]:
-    """Up to BEGIN; the slots of the variables."""
+def read_declarations(r: TokenStream, label: str) -> tuple[int, ...]:
+    """Parse the declarations up to BEGIN, and return the slots of the variables."""
     slots: list[int] = []
     names: set[str] = set()
     while r.word() != "begin":
@@ -27,7 +27,7 @@ def read_declarations(r: Reader, label: str) -> tuple[int, ...]:
         names.add(name)
         if r.take("alias"):
             r.expect("for")
-            other = r.dotted()
+            other = r.dotted_name()
             if other not in r.slots:
                 raise r.error(f'variable "{".".join(other)}" does not exist', "42704", -1)
             r.slots[name,] = r.slots[label, name] = r.slots[other]
@@ -38,11 +38,11 @@ def read_declarations(r: Reader, label: str) -> tuple[int, ...]:
     return tuple(slots)
 
 
-def _variable(r: Reader, name: str) -> pl.Variable:
+def _variable(r: TokenStream, name: str) -> pl.Variable:
     constant = bool(r.take("constant"))
-    made = _typed(r, name)
+    made = _typed_variable(r, name)
     if r.take("collate"):
-        r.dotted()
+        r.dotted_name()
     if not_null := bool(r.take("not")):
         r.expect("null")
     default = r.expression(";") if r.take(":=", "=", "default") else None
@@ -53,9 +53,9 @@ def _variable(r: Reader, name: str) -> pl.Variable:
     return replace(made, constant=constant, not_null=not_null, default=default)
 
 
-def _typed(r: Reader, name: str) -> pl.Variable:
+def _typed_variable(r: TokenStream, name: str) -> pl.Variable:
     first, position = r.at, r.token().start + 1
-    parts = r.dotted()
+    parts = r.dotted_name()
     if r.take("%"):
         if r.take("rowtype"):
             return pl.Variable(name, TypeOfColumn((*parts, ""), pos=position))
@@ -63,41 +63,41 @@ def _typed(r: Reader, name: str) -> pl.Variable:
         like, parts = r.find(parts) or (None, parts)
         return pl.Variable(name, TypeOfColumn(parts, pos=position), like)
     r.skip_to(";", ":=", "=", "default", "not", "collate", ",", ")")
-    cast = first_target(r.parsed(first, "SELECT NULL::", r.text_from(first) + " AS x"))
+    cast = first_target(r.parse_sql(first, "SELECT NULL::", r.text_from(first) + " AS x"))
     if not isinstance(cast, ast.Cast):
         raise r.error(ahead=first - r.at)
     return pl.Variable(name, replace(cast.type, pos=position))
 
 
-def _scroll(r: Reader) -> bool:
+def _scroll(r: TokenStream) -> bool:
     refused = r.take("no")
     r.take("scroll")
     return not refused
 
 
-def _bound_cursor(r: Reader, name: str) -> pl.Variable:
+def _bound_cursor(r: TokenStream, name: str) -> pl.Variable:
     scroll = _scroll(r)
     r.expect("cursor")
     parameters: tuple[int, ...] = ()
     with r.scope():
         if r.take("("):
-            parameters = r.listed(lambda: r.declare(_typed(r, r.name()), name))
+            parameters = r.read_list(lambda: r.declare(_typed_variable(r, r.name()), name))
             r.expect(")")
         if not r.take("for", "is"):
             raise r.error()
         return pl.Variable(name, _REFCURSOR, query=r.statement(";"), parameters=parameters, scroll=scroll)
 
 
-def read_query(r: Reader, end: str) -> pl.Sql | pl.Dynamic:
-    """A query, or EXECUTE of one."""
+def read_query(r: TokenStream, end: str) -> pl.Sql | pl.Dynamic:
+    """Parse a query, or EXECUTE of a query string."""
     if not r.take("execute"):
         return r.statement(end)
     text = r.expression(end, "using")
-    return pl.Dynamic(text, r.listed(lambda: r.expression(end, ",")) if r.take("using") else ())
+    return pl.Dynamic(text, r.read_list(lambda: r.expression(end, ",")) if r.take("using") else ())
 
 
-def read_open(r: Reader) -> pl.Open:
-    """After OPEN, or the IN of a loop over a bound cursor."""
+def read_open(r: TokenStream) -> pl.Open:
+    """Parse what follows OPEN, or the IN of a loop over a bound cursor."""
     slot, _ = r.variable(assigned=False)
     cursor = r.variables[slot]
     if cursor.query is None:
@@ -121,8 +121,8 @@ def read_open(r: Reader) -> pl.Open:
     return pl.Open(slot, cursor.query, cursor.scroll, tuple(given.items()))
 
 
-def read_fetch(r: Reader) -> pl.Fetch:
-    """After FETCH or MOVE."""
+def read_fetch(r: TokenStream) -> pl.Fetch:
+    """Parse what follows FETCH or MOVE."""
     moves = r.word(-1) == "move"
     direction = r.take("next", "prior", "first", "last", "absolute", "relative", "forward", "backward")
     count: pl.Sql | int | None = 1
@@ -136,9 +136,9 @@ def read_fetch(r: Reader) -> pl.Fetch:
         r.expect("into")
         if count != 1 and direction not in ("absolute", "relative"):
             raise r.error("FETCH statement cannot return multiple rows", "0A000")
-    return pl.Fetch(slot, direction.upper() or "FORWARD", count, () if moves else r.listed(r.place))
+    return pl.Fetch(slot, direction.upper() or "FORWARD", count, () if moves else r.read_list(r.place))
 
 
-def read_close(r: Reader) -> pl.Close:
-    """After CLOSE."""
+def read_close(r: TokenStream) -> pl.Close:
+    """Parse what follows CLOSE."""
     return pl.Close(r.variable(assigned=False)[0])

@@ -1,7 +1,7 @@
-"""The tokens of a PL/pgSQL body, read from left to right, and the variables that are declared so far.
+"""The token stream of a PL/pgSQL body, together with the variables declared so far.
 
-SQL inside a body has no end of its own: it goes up to a word of PL/pgSQL outside all parentheses, and is then parsed by
-the SQL parser. Positions are those in the body.
+Embedded SQL has no terminator of its own: it extends to a PL/pgSQL word outside all parentheses, and is then parsed by
+the SQL parser. Positions are relative to the body.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _DEPTHS: Final = {"(": 1, "[": 1, ")": -1, "]": -1}
 
 
 def _tokens(text: str) -> list[Token]:
-    """SQL's, but that `1..5` has no fraction in it."""
+    """Tokenize like SQL, except that `1..5` is two integers around `..`."""
     dots = {t.start for t in tokenize(text) if t.kind == "DOT" and text.startswith("..", t.start)}
     apart = re.sub(r"\.\.", lambda found: ", " if found.start() in dots else "..", text)
     return [Token("DOTS", "..", t.start, t.start + 2) if t.start in dots else t for t in tokenize(apart)]
 
 
-class Reader:
-    """One body's."""
+class TokenStream:
+    """A cursor over the tokens of one routine body."""
 
     def __init__(self, text: str, given: Sequence[str], slots: Mapping[tuple[str, ...], int]) -> None:
         self.text = text
@@ -37,7 +37,7 @@ class Reader:
         self.at = 0
         self.variables = [pl.Variable(name) for name in given]
         self.slots = dict(slots)
-        """The names in scope; replaced by a copy for each block."""
+        """The slots of the names in scope. Each block works on a copy."""
         self._breaks = [found.start() for found in re.finditer("\n", text)]
 
     # --- tokens
@@ -46,7 +46,7 @@ class Reader:
         return self.tokens[min(self.at + ahead, len(self.tokens) - 1)]
 
     def word(self, ahead: int = 0) -> str:
-        """A token as it is written, in lower case: what is quoted is no key word."""
+        """Return a token's source text in lower case. Quotes are included, so a quoted word matches no key word."""
         token = self.token(ahead)
         return self.text[token.start : token.end].lower()
 
@@ -54,7 +54,7 @@ class Reader:
         return bisect_left(self._breaks, self.token().start) + 1
 
     def take(self, *words: str) -> str:
-        """The next word if it is one of these; else ""."""
+        """Consume and return the next word if it is one of `words`. Otherwise return an empty string."""
         word = self.word()
         if word not in words:
             return ""
@@ -62,13 +62,13 @@ class Reader:
         return word
 
     def expect(self, *words: str) -> None:
-        """These, one after the other."""
+        """Consume `words` in order, or raise a syntax error."""
         for word in words:
             if not self.take(word):
                 raise self.error()
 
     def value(self, kind: str) -> str:
-        """A STRING, or an INTEGER."""
+        """Consume a token of `kind` (STRING or INTEGER) and return its value."""
         if self.token().kind != kind:
             raise self.error()
         self.at += 1
@@ -87,13 +87,13 @@ class Reader:
         self.at += 1
         return _name(token)
 
-    def dotted(self) -> tuple[str, ...]:
+    def dotted_name(self) -> tuple[str, ...]:
         parts = [self.name()]
         while self.take("."):
             parts.append(self.name())
         return tuple(parts)
 
-    def listed(self, item: Callable[[], T], between: str = ",") -> tuple[T, ...]:
+    def read_list(self, item: Callable[[], T], between: str = ",") -> tuple[T, ...]:
         items = [item()]
         while self.take(between):
             items.append(item())
@@ -102,7 +102,7 @@ class Reader:
     # --- SQL
 
     def skip_to(self, *ends: str) -> int:
-        """Go to the first of these words outside parentheses; where that began."""
+        """Advance to the first of `ends` outside parentheses, and return the index of the first token skipped."""
         first, depth = self.at, 0
         while depth or self.word() not in ends:
             depth += _DEPTHS.get(self.word(), 0)
@@ -116,8 +116,8 @@ class Reader:
             raise self.error("missing expression")
         return self.text[self.tokens[first].start : self.token(-1).end]
 
-    def parsed(self, first: int, before: str, text: str) -> pl.Sql:
-        """`before + text`, which stands for the tokens from `first` to here."""
+    def parse_sql(self, first: int, before: str, text: str) -> pl.Sql:
+        """Parse `before + text` as SQL. `text` stands for the tokens from `first` to the current one."""
         try:
             node = parse_one(before + text)
         except TxndbError as error:
@@ -130,11 +130,11 @@ class Reader:
 
     def expression(self, *ends: str) -> pl.Sql:
         first = self.skip_to(*ends)
-        return self.parsed(first, "SELECT ", self.text_from(first))
+        return self.parse_sql(first, "SELECT ", self.text_from(first))
 
     def statement(self, *ends: str) -> pl.Sql:
         first = self.skip_to(*ends)
-        return self.parsed(first, "", self.text_from(first))
+        return self.parse_sql(first, "", self.text_from(first))
 
     # --- variables
 
@@ -145,18 +145,18 @@ class Reader:
 
     @contextmanager
     def scope(self) -> Iterator[None]:
-        """What is declared inside has no name afterwards."""
+        """Open a scope. Variables declared in it cannot be named after it ends."""
         outer, self.slots = self.slots, dict(self.slots)
         yield
         self.slots = outer
 
     def find(self, parts: tuple[str, ...]) -> tuple[int, tuple[str, ...]] | None:
-        """The variable that a name begins with, and the rest of the name."""
+        """Return the slot of the variable that a dotted name begins with, and the rest of the name."""
         return next(((self.slots[parts[:n]], parts[n:]) for n in (2, 1) if parts[:n] in self.slots), None)
 
     def variable(self, *, assigned: bool = True) -> tuple[int, tuple[str, ...]]:
-        """`find` of the name that comes next."""
-        first, parts = self.at, self.dotted()
+        """Consume a dotted name and resolve it with `find`."""
+        first, parts = self.at, self.dotted_name()
         found = self.find(parts)
         if found is None:
             raise self.error(f'"{".".join(parts)}" is not a known variable', ahead=first - self.at)
@@ -176,7 +176,7 @@ def _name(token: Token) -> str:
 
 
 def first_target(sql: pl.Sql) -> ast.Expr:
-    """The expression that a query was made of."""
+    """Return the first expression in the select list of a query."""
     if (
         not isinstance(sql.node, ast.Query)
         or not isinstance(sql.node.body, ast.Select)

@@ -1,4 +1,4 @@
-"""The statements of PL/pgSQL that hold no others. Each is read from behind its first word up to its semicolon."""
+"""Parsing of PL/pgSQL statements that contain no others. Each is read from after its first word to its semicolon."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from txndb.sql.parse.keywords import words
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.conditions import codes_of, is_sqlstate
 from txndb.sql.parse.plpgsql.declarations import read_close, read_fetch, read_open
-from txndb.sql.parse.plpgsql.reader import Reader, first_target
+from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
 from txndb.sql.parse.routinetree import WithPart
 
 _OPTIONS: Final = words("errcode message detail hint column constraint datatype table schema")
@@ -24,15 +24,15 @@ _STACKED: Final = words(
 )
 
 
-def read_assignment(r: Reader) -> pl.Step:
-    """From its first word."""
+def read_assignment(r: TokenStream) -> pl.Step:
+    """Parse an assignment, starting at its first word."""
     first = r.at
     slot, fields = r.variable()
     if len(fields) < 2 and r.take(":=", "="):
         return pl.Assign(pl.Place(slot, *fields), r.expression(";"), title="assignment")
     r.at -= 2 * len(fields)
     whole, rest = r.text_from(first), r.skip_to(":=", "=")
-    target = r.parsed(first, "SELECT ", f"({whole}){r.text_from(rest)}")
+    target = r.parse_sql(first, "SELECT ", f"({whole}){r.text_from(rest)}")
     r.at += 1
     value = r.expression(";")
     old = first_target(value)
@@ -44,43 +44,46 @@ def read_assignment(r: Reader) -> pl.Step:
     )
 
 
-def read_sql(r: Reader) -> pl.Step:
-    """From its first word. INTO may stand anywhere, and is blanked out."""
+def read_sql(r: TokenStream) -> pl.Step:
+    """Parse an SQL statement, starting at its first word. INTO may appear anywhere, and is replaced by spaces."""
     first = r.skip_to("into", ";")
     while r.word() == "into" and r.word(-1) in ("insert", "merge"):
         r.at += 1
         r.skip_to("into", ";")
     if r.word() == ";":
-        return pl.Run(r.parsed(first, "", r.text_from(first)), title="SQL statement")
+        return pl.Run(r.parse_sql(first, "", r.text_from(first)), title="SQL statement")
     before = r.text_from(first)
     r.expect("into")
-    strict, into = bool(r.take("strict")), r.listed(r.place)
+    strict, into = bool(r.take("strict")), r.read_list(r.place)
     before = before.ljust(len(r.text_from(first)))
     r.skip_to(";")
     return pl.Run(
-        r.parsed(first, "", before + r.text_from(first)[len(before) :]), into, strict, title="SQL statement"
+        r.parse_sql(first, "", before + r.text_from(first)[len(before) :]),
+        into,
+        strict,
+        title="SQL statement",
     )
 
 
-def _perform(r: Reader) -> pl.Step:
+def _perform(r: TokenStream) -> pl.Step:
     return pl.Run(r.expression(";"), discards=True)
 
 
-def _execute(r: Reader) -> pl.Step:
+def _execute(r: TokenStream) -> pl.Step:
     text = r.expression("into", "using", ";")
     into: tuple[pl.Place, ...] = ()
     using: tuple[pl.Sql, ...] = ()
     strict = False
     for _ in range(2):
         if not into and r.take("into"):
-            strict, into = bool(r.take("strict")), r.listed(r.place)
+            strict, into = bool(r.take("strict")), r.read_list(r.place)
         elif not using and r.take("using"):
-            using = r.listed(lambda: r.expression(",", "into", ";"))
+            using = r.read_list(lambda: r.expression(",", "into", ";"))
     return pl.Run(pl.Dynamic(text, using), into, strict, discards=True)
 
 
-def read_condition(r: Reader) -> str:
-    """A condition's name, or its SQLSTATE."""
+def read_condition(r: TokenStream) -> str:
+    """Parse a condition name or a SQLSTATE."""
     if not r.take("sqlstate"):
         return r.name()
     code = r.value("STRING")
@@ -89,14 +92,14 @@ def read_condition(r: Reader) -> str:
     return code
 
 
-def _raise(r: Reader) -> pl.Step:
+def _raise(r: TokenStream) -> pl.Step:
     if r.word() == ";":
         return pl.Raise("")
     made = pl.Raise(r.take("debug", "log", "info", "notice", "warning", "exception").upper() or "EXCEPTION")
     if r.token().kind == "STRING":
         pieces = r.value("STRING").replace("%%", "\0").split("%")
         made.pieces = tuple(piece.replace("\0", "%") for piece in pieces)
-        made.values = r.listed(lambda: r.expression(",", "using", ";")) if r.take(",") else ()
+        made.values = r.read_list(lambda: r.expression(",", "using", ";")) if r.take(",") else ()
         if len(made.values) != len(pieces) - 1:
             how = "few" if len(made.values) < len(pieces) else "many"
             raise sql_error("42601", f"too {how} parameters specified for RAISE")
@@ -104,22 +107,22 @@ def _raise(r: Reader) -> pl.Step:
         made.condition = read_condition(r)
         codes_of(made.condition)
     if r.take("using"):
-        made.options = r.listed(lambda: _option(r))
+        made.options = r.read_list(lambda: _option(r))
     return made
 
 
-def _option(r: Reader) -> tuple[str, pl.Sql]:
+def _option(r: TokenStream) -> tuple[str, pl.Sql]:
     name = r.take(*_OPTIONS)
     if not name or not r.take("=", ":="):
         raise r.error()
     return name, r.expression(",", ";")
 
 
-def _assert(r: Reader) -> pl.Step:
+def _assert(r: TokenStream) -> pl.Step:
     return pl.Assert(r.expression(",", ";"), r.expression(";") if r.take(",") else None)
 
 
-def _diagnostics(r: Reader) -> pl.Step:
+def _diagnostics(r: TokenStream) -> pl.Step:
     stacked = r.take("current", "stacked") == "stacked"
     r.expect("diagnostics")
 
@@ -130,10 +133,10 @@ def _diagnostics(r: Reader) -> pl.Step:
             raise r.error()
         return place, name
 
-    return pl.Diagnostics(stacked, r.listed(item), title="GET DIAGNOSTICS")
+    return pl.Diagnostics(stacked, r.read_list(item), title="GET DIAGNOSTICS")
 
 
-def _end_transaction(r: Reader) -> pl.Step:
+def _end_transaction(r: TokenStream) -> pl.Step:
     commits = r.word(-1) == "commit"
     if r.take("and"):
         r.take("no")
@@ -141,7 +144,7 @@ def _end_transaction(r: Reader) -> pl.Step:
     return pl.EndTransaction(commits)
 
 
-SIMPLE_STATEMENTS: Final[dict[str, Callable[[Reader], pl.Step]]] = {
+SIMPLE_STATEMENTS: Final[dict[str, Callable[[TokenStream], pl.Step]]] = {
     "perform": _perform,
     "execute": _execute,
     "raise": _raise,

@@ -1,4 +1,4 @@
-"""Blocks, branches, loops and what leaves them: PL/pgSQL by recursive descent.
+"""A recursive-descent parser for PL/pgSQL's blocks, branches, loops, EXIT, CONTINUE and RETURN.
 
 Reference: PostgreSQL 15 documentation, chapter 43.
 """
@@ -14,7 +14,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.conditions import codes_of
 from txndb.sql.parse.plpgsql.declarations import read_declarations, read_open, read_query
-from txndb.sql.parse.plpgsql.reader import Reader
+from txndb.sql.parse.plpgsql.reader import TokenStream
 from txndb.sql.parse.plpgsql.simple import SIMPLE_STATEMENTS, read_assignment, read_condition, read_sql
 
 _ENDS: Final = ("end", "else", "elsif", "elseif", "when", "exception")
@@ -23,7 +23,7 @@ _RECORD: Final = ast.TypeName(("record",))
 
 
 class Returns(NamedTuple):
-    """What RETURN may say. `value`: whether it, or RETURN NEXT, has an expression."""
+    """The forms of RETURN that a routine allows. `value` says whether RETURN, or RETURN NEXT, has an expression."""
 
     is_set: bool
     value: bool
@@ -32,8 +32,8 @@ class Returns(NamedTuple):
 def parse_body(
     text: str, given: Sequence[str], slots: Mapping[tuple[str, ...], int], returns: Returns
 ) -> pl.Routine:
-    """The tree of a body that has the `given` variables, under the names in `slots`."""
-    r = Reader(text, given, slots)
+    """Parse a routine body. `given` lists its predeclared variables, and `slots` maps names to them."""
+    r = TokenStream(text, given, slots)
     conflict = "error"
     while r.take("#"):
         if r.take("variable_conflict"):
@@ -49,11 +49,11 @@ def parse_body(
 
 
 class _Statements:
-    def __init__(self, reader: Reader, returns: Returns) -> None:
+    def __init__(self, reader: TokenStream, returns: Returns) -> None:
         self.r = reader
         self._returns = returns
-        self._around: list[tuple[str, bool]] = []
-        """The labels of the blocks and loops around, and whether each is a loop."""
+        self._enclosing: list[tuple[str, bool]] = []
+        """The labels of the enclosing blocks and loops, and whether each is a loop."""
 
     def _steps(self) -> pl.Steps:
         r, steps = self.r, []
@@ -101,14 +101,14 @@ class _Statements:
 
     def _end(self, label: str, *words: str) -> None:
         r = self.r
-        self._around.pop()
+        self._enclosing.pop()
         r.expect("end", *words)
         if r.word() not in (";", "", "if", "loop", "case") and (found := r.name()) != label:
             raise r.error(f'end label "{found}" differs from block\'s label "{label}"', ahead=-1)
 
     def block(self, label: str) -> pl.Block:
         r = self.r
-        self._around.append((label, False))
+        self._enclosing.append((label, False))
         with r.scope():
             declared = read_declarations(r, label) if r.take("declare") else ()
             line = r.line()
@@ -120,12 +120,12 @@ class _Statements:
                     r.declare(pl.Variable(n, text, constant=True), label) for n in ("sqlstate", "sqlerrm")
                 )
                 r.expect("when")
-                made.handlers = r.listed(self._handler, "when")
+                made.handlers = r.read_list(self._handler, "when")
         self._end(label)
         return made
 
     def _handler(self) -> pl.Handler:
-        names = self.r.listed(lambda: read_condition(self.r), "or")
+        names = self.r.read_list(lambda: read_condition(self.r), "or")
         self.r.expect("then")
         codes = [code for name in names for code in ([""] if name == "others" else codes_of(name))]
         return pl.Handler(tuple(code.removesuffix("000") for code in codes), self._steps())
@@ -138,7 +138,7 @@ class _Statements:
             condition = r.expression("then")
         else:
             first = r.skip_to("then")
-            condition = r.parsed(first, f'SELECT "{_OPERAND}".f1 IN (', r.text_from(first) + ")")
+            condition = r.parse_sql(first, f'SELECT "{_OPERAND}".f1 IN (', r.text_from(first) + ")")
             condition = replace(condition, slots={**condition.slots, (_OPERAND,): operand})
         r.expect("then")
         return condition, self._steps()
@@ -156,7 +156,7 @@ class _Statements:
         operand = None if r.word() == "when" else r.expression("when")
         slot = None if operand is None else r.declare(pl.Variable(_OPERAND, _RECORD))
         r.expect("when")
-        branches = r.listed(lambda: self._branch(slot), "when")
+        branches = r.read_list(lambda: self._branch(slot), "when")
         otherwise = self._steps() if r.take("else") else None
         r.expect("end", "case")
         return pl.If(branches, otherwise, operand, slot or 0)
@@ -169,7 +169,7 @@ class _Statements:
         if word == "for":
             made = self._for(label)
         elif word == "foreach":
-            places = r.listed(r.place)
+            places = r.read_list(r.place)
             dimensions = int(r.value("INTEGER")) if r.take("slice") else 0
             r.expect("in", "array")
             made = pl.For(label, places, pl.Elements(r.expression("loop"), dimensions), ())
@@ -177,20 +177,20 @@ class _Statements:
             made = pl.While(label, r.expression("loop") if word == "while" else None, ())
         if word != "loop":
             r.expect("loop")
-        self._around.append((label, True))
+        self._enclosing.append((label, True))
         made.body = self._steps()
         self._end(label, "loop")
         return made
 
     def _for(self, label: str) -> pl.For:
-        """A loop over numbers or over a cursor declares its variable; one over a query has it declared."""
+        """Parse a FOR loop. A loop over integers or a cursor declares its variable; a loop over a query does not."""
         r = self.r
         start = r.skip_to("in")
         cursor = r.slots.get((r.token(1).value,))
         r.skip_to("..", "loop")
         counts, r.at = r.word() == "..", start
         if not counts and (cursor is None or r.variables[cursor].query is None):
-            places = r.listed(r.place)
+            places = r.read_list(r.place)
             r.expect("in")
             return pl.For(label, places, read_query(r, "loop"), ())
         variable = pl.Variable(r.name(), ast.TypeName(("int4",)) if counts else _RECORD)
@@ -206,13 +206,13 @@ class _Statements:
             first, r.expression("by", "loop"), r.expression("loop") if r.take("by") else None, reverse
         )
 
-    # --- ways out
+    # --- EXIT, CONTINUE and RETURN
 
     def _jump(self) -> pl.Step:
         r = self.r
         word = r.word(-1).upper()
         label = "" if r.word() in (";", "when") else r.name()
-        loops = [is_loop for name, is_loop in self._around if (name == label if label else is_loop)]
+        loops = [is_loop for name, is_loop in self._enclosing if (name == label if label else is_loop)]
         if not loops:
             missing = f'there is no label "{label}" around this statement'
             raise r.error(missing if label else f"{word} cannot be used outside a loop", ahead=-1)

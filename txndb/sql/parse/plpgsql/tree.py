@@ -1,4 +1,4 @@
-"""The syntax tree of PL/pgSQL. Variables are numbered: a *slot* each. The SQL inside is parsed, and not bound."""
+"""The syntax tree of PL/pgSQL. Each variable has a number, its *slot*. Embedded SQL is parsed but not bound."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from txndb.sql.parse.routinetree import TypeOfColumn
 
 
 class Sql(msgspec.Struct, frozen=True, eq=False):
-    """A statement, or an expression as the query of it."""
+    """An embedded SQL statement, or an expression wrapped in a SELECT."""
 
     node: ast.Statement
     text: str
     slots: Mapping[tuple[str, ...], int]
-    """The variables that it may name."""
+    """The variables that the SQL may refer to."""
 
 
 class Variable(msgspec.Struct, frozen=True):
-    """A declaration. `like`: the variable of `x%TYPE`, or of `x.field%TYPE` with the field in `type`."""
+    """A variable declaration. `like` is the slot of x in `x%TYPE` or `x.field%TYPE`; the field is then in `type`."""
 
     name: str
     type: ast.TypeName | TypeOfColumn | None = None
@@ -29,13 +29,13 @@ class Variable(msgspec.Struct, frozen=True):
     not_null: bool = False
     default: Sql | None = None
     query: Sql | None = None
-    """Of a bound cursor, which has `parameters`."""
+    """The query of a bound cursor, whose arguments are `parameters`."""
     parameters: tuple[int, ...] = ()
     scroll: bool = True
 
 
 class Place(msgspec.Struct, frozen=True):
-    """What is assigned to: a variable, or a field of it."""
+    """An assignment target: a variable or one of its fields."""
 
     slot: int
     field: str = ""
@@ -49,7 +49,7 @@ class Dynamic(msgspec.Struct, frozen=True):
 
 
 class Step(msgspec.Struct, kw_only=True):
-    """A statement. `line` and `title` say where an error is."""
+    """A PL/pgSQL statement. `line` and `title` appear in the context of an error."""
 
     line: int = 0
     title: str = ""
@@ -59,14 +59,14 @@ Steps = tuple[Step, ...]
 
 
 class Handler(msgspec.Struct, frozen=True):
-    """WHEN … THEN of an EXCEPTION clause. `codes` are SQLSTATEs, or their beginnings: "" for OTHERS."""
+    """WHEN … THEN of an EXCEPTION clause. `codes` are SQLSTATEs or prefixes of them; OTHERS is the empty prefix."""
 
     codes: tuple[str, ...]
     body: Steps
 
 
 class Block(Step):
-    """`sqlstate` is the slot of that variable, and the next one SQLERRM's."""
+    """A block. `sqlstate` is the slot of the variable SQLSTATE, and SQLERRM has the next slot."""
 
     label: str
     declared: tuple[int, ...]
@@ -81,7 +81,8 @@ class Assign(Step):
 
 
 class If(Step):
-    """IF, and CASE, whose `otherwise` is None without ELSE. Its operand is put into `slot`, as a row of one field."""
+    """IF or CASE. For CASE, `otherwise` is None without ELSE, and the operand is stored in `slot` as a one-field
+    row."""
 
     branches: tuple[tuple[Sql, Steps], ...]
     otherwise: Steps | None
@@ -146,7 +147,7 @@ class ReturnQuery(Step):
 
 
 class Raise(Step):
-    """`pieces`: the message between its placeholders. `level` "" raises again what is being handled."""
+    """RAISE. `pieces` is the message split at its placeholders. An empty `level` re-raises the current exception."""
 
     level: str
     condition: str = ""
@@ -161,7 +162,7 @@ class Assert(Step):
 
 
 class Run(Step):
-    """A statement of SQL, PERFORM, EXECUTE."""
+    """An SQL statement, PERFORM or EXECUTE."""
 
     query: Sql | Dynamic
     into: tuple[Place, ...] = ()
@@ -175,7 +176,7 @@ class Diagnostics(Step):
 
 
 class Fetch(Step):
-    """MOVE has no `into`. `count` None: ALL."""
+    """FETCH, or MOVE if `into` is empty. A `count` of None means ALL."""
 
     slot: int
     direction: str
@@ -192,7 +193,7 @@ class EndTransaction(Step):
 
 
 class Routine(msgspec.Struct, frozen=True):
-    """A whole body; `variables` by slot, those that it was given first."""
+    """A whole routine body. `variables` is indexed by slot, and starts with the predeclared variables."""
 
     block: Block
     variables: tuple[Variable, ...]

@@ -1,4 +1,4 @@
-"""What every action is given, and the two ways in which one refuses."""
+"""The context that every parser action receives, and the errors that actions raise."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.tokens import Token, syntax_error, tokenize
 
 
-class Reading:
-    """State of one parse: the text, and the token the driver looks at."""
+class ParseContext:
+    """The state of one parse: the text and the look-ahead token."""
 
     def __init__(self, sql: str) -> None:
         self.sql = sql
         self.lookahead = Token("EOF", "", len(sql), len(sql))
         self.set_operations: list[ast.SetOperation] = []
-        """Their operands are lists until the statement is parsed, so that a chain grows in linear time."""
+        """The operands of these nodes are lists until the parse ends, so that a chain grows in linear time."""
 
     def fail(self, pos: int | None) -> SqlError:
-        """The syntax error at the token that starts at `pos`; None: at the look-ahead."""
+        """Return a syntax error at the token that starts at `pos`, or at the look-ahead if `pos` is None."""
         if pos is None:
             return syntax_error(self.sql, self.lookahead)
         token = next(t for t in tokenize(self.sql) if t.start == pos - 1)
