@@ -57,7 +57,7 @@ from txndb.ids import NodeId, Timestamp, make_timestamp, physical_us
 from txndb.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import ANY_TIME_MAX, Age, CatalogLease, DirectLeases
 from txndb.sql.catalog.readset import LookupKey, is_list
-from txndb.sql.catalog.snapshot import Catalog, touched
+from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, raise_version
 from txndb.txn.api import Lock, ReadView, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
@@ -222,7 +222,7 @@ class UserLease(CatalogLease):
     def validate(self) -> None:
         """Raise `InternalError` if something that was used has changed in the version that is in use."""
         for uses, catalog in self.planned.items():
-            if catalog is not self.catalog and not uses.isdisjoint(touched(catalog, self.catalog)):
+            if catalog is not self.catalog and not uses.isdisjoint(write_set(catalog, self.catalog)):
                 raise InternalError(
                     f"catalogue leases, invariant 8: {self.age} goes on in version {self.version}, which has changed "
                     f"what it used in version {catalog.version}"
@@ -314,7 +314,7 @@ class NodeLeases:
         if lease.age is None:
             found = await self.acquire(None, self._node.snapshot())
             assert isinstance(found, UserLease)
-            if found.catalog is not lease.catalog and lease.uses(touched(lease.catalog, found.catalog)):
+            if found.catalog is not lease.catalog and lease.uses(write_set(lease.catalog, found.catalog)):
                 raise RetryError(CHANGED)
             found.noted, found.planned = lease.noted, lease.planned
             return found
@@ -508,7 +508,7 @@ class NodeLeases:
     def _carry_over(self, before: HeldLease, after: HeldLease) -> None:
         """Whoever uses nothing that has changed goes on under the newer version; for the others the old one ends (D9).
         Snapshots stay where they are (S2)."""
-        changed = touched(before.catalog, after.catalog)
+        changed = write_set(before.catalog, after.catalog)
         for user in list(before.users):
             if not user.uses(changed):
                 user.move(after, changed)
@@ -722,7 +722,7 @@ class NodeLeases:
         newest, at = self._newest
         for lease in self._leases(NUMBER_MAX):
             if lease.catalog.version < newest.version:
-                for use in touched(lease.catalog, newest):
+                for use in write_set(lease.catalog, newest):
                     end = min(lease.not_after, lease.ended.get(use, ANY_TIME_MAX))
                     if end >= at:
                         raise InternalError(
@@ -777,7 +777,7 @@ class NodeLeases:
         if version == lease.version:
             return
         newest = await load_catalog(self._node.snapshot(), version)
-        if lease.uses(touched(lease.catalog, newest)):
+        if lease.uses(write_set(lease.catalog, newest)):
             raise txn.dead("the catalogue changed before its own change of it")
 
     async def _wait_for_older(

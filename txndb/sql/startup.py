@@ -39,7 +39,7 @@ async def open_session(
         user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
     )
     context = SessionContext(services, info, Settings(services.settings), role)
-    context.functions.catalog = catalog.noting(None)
+    context.functions.catalog = catalog.tracking(None)
     _take_defaults(context.settings, role, found, options or {})
     context.take_settings()
     session = Session(context, UtilityStatements())

@@ -12,11 +12,19 @@ from txndb.sql.catalog.descriptors import (
     IndexDesc,
     RoleDesc,
     TableDesc,
+    ViewDesc,
     decode_descriptor,
     encode_descriptor,
 )
-from txndb.sql.catalog.readset import SHARED_OBJECTS, LookupKey, named, relations_of
-from txndb.sql.catalog.snapshot import Catalog, touched
+from txndb.sql.catalog.readset import (
+    SHARED_OBJECTS,
+    LookupKey,
+    dependents_of,
+    members_of,
+    named,
+    relations_of,
+)
+from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.system import system_schemas
 
@@ -39,16 +47,37 @@ def test_a_change_touches_every_way_to_what_it_changes() -> None:
     t, other = _table(100, "t"), _table(200, "other")
     before = Catalog(1, [t, other])
     renamed = msgspec.structs.replace(t, name="u")
-    assert touched(before, _read_anew(before)) == frozenset()
+    assert write_set(before, _read_anew(before)) == frozenset()
     ways = {100, 101, (*HERE, "t"), (*HERE, "t_pkey"), LIST}
-    assert touched(before, before.with_changes([], [100])) == ways
-    assert touched(before.with_changes([], [100]), before) == ways
-    assert touched(before, before.with_changes([renamed], [])) == ways | {(*HERE, "u")}
-    assert touched(before, before.with_changes([RoleDesc(7, "ann")], [])) == {
+    edges = {members_of(*HERE), dependents_of(DEFAULTDB_ID), dependents_of(t.owner_id)}
+    assert write_set(before, before.with_changes([], [100])) == ways | edges
+    assert write_set(before.with_changes([], [100]), before) == ways | edges
+    assert write_set(before, before.with_changes([renamed], [])) == ways | {(*HERE, "u")}
+    assert write_set(before, before.with_changes([RoleDesc(7, "ann")], [])) == {
         7,
         named("role", "ann"),
         SHARED_OBJECTS,
     }
+
+
+def test_dependents_follow_changes_and_conflict_only_with_related_ddl() -> None:
+    t, other = _table(1000, "t"), _table(2000, "other")
+    v, w = (ViewDesc(n, *HERE, f"v{n}", (), "", (), (t.id,)) for n in (3000, 4000))
+    before = Catalog(1, [w, t, other])
+    after = before.with_changes([v], [])
+    assert (before.dependents(t.id), after.dependents(t.id)) == ([w], [v, w])
+    assert after.with_changes([], [w.id]).dependents(t.id) == [v]
+    assert after.in_schema(*HERE) == after.dependents(t.owner_id) == [t, other, v, w]
+
+    def conflicts(object_id, put, dropped=()):
+        noted = set()
+        before.tracking(noted).dependents(object_id)
+        return not noted.isdisjoint(write_set(before, before.with_changes(put, dropped)))
+
+    assert conflicts(t.id, [v])
+    assert conflicts(t.id, [], [w.id])
+    assert conflicts(t.id, [msgspec.structs.replace(w, name="renamed")])
+    assert not conflicts(other.id, [v])
 
 
 def test_own_ddl_is_the_same_change_of_a_newer_catalogue() -> None:

@@ -52,7 +52,7 @@ def test_square_roots_are_rounded_half_up() -> None:
 
 
 @pytest.mark.parametrize("digits", [160, 1000])
-def test_long_logarithms_and_powers_of_e(digits: int) -> None:
+def test_long_logarithms_and_attributes_of_e(digits: int) -> None:
     rng, context = Random(digits), Context(prec=digits, Emin=-999_999, Emax=999_999)
     for _ in range(10):
         value = Decimal(rng.random()) * Decimal(10) ** rng.randrange(-9, 9)

@@ -197,7 +197,7 @@ def _unpopulated(scan: Scan) -> Logical:
 def _schema_of(st: BindContext, relation: Relation | VirtualTable) -> str:
     if isinstance(relation, VirtualTable):
         return relation.schema
-    schema = st.catalog.noting(None).by_id(relation.schema_id)  # it was noted by its name
+    schema = st.catalog.tracking(None).by_id(relation.schema_id)  # it was noted by its name
     return schema.name if schema is not None else ""
 
 

@@ -121,6 +121,6 @@ def division_of(catalog: Catalog, table: TableDesc) -> PartitionBounds:
     found = catalog.derived.get(("division", table.id))
     if not isinstance(found, PartitionBounds):
         found = catalog.derived["division", table.id] = PartitionBounds(
-            table, children_of(catalog.noting(None), table)
+            table, children_of(catalog.tracking(None), table)
         )
     return found

@@ -1,56 +1,61 @@
-"""What of the catalogue a transaction uses, and what a change of it touches: the two sets that DDL compares (rule D9).
+"""Look-up keys: the members of a transaction's catalog read set, and of a DDL's write set (rules D9, D10).
 
-A *use* is one way to find something in a catalogue. A transaction uses whatever it looked up, also what was not there;
-a change touches every way to what it changed, as it was and as it becomes. So whoever looked for a table that did not
-exist is disturbed when it is made, and nobody else.
+A key names one way to find something in the catalog. A transaction's read set has every key that it looked up, whether
+or not anything was found. A change's write set has every key that finds a changed object, before or after the change.
+So creating a table disturbs only the transactions that looked for its name.
+
+Nodes send keys to each other, so the spelling of an existing key must not change.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import Final
 
+from txndb.sql.catalog.dependencies import referenced_ids
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
     FunctionDesc,
     RoleDesc,
     SchemaDesc,
-    SequenceDesc,
     TableDesc,
-    TypeDesc,
-    ViewDesc,
 )
 
 LookupKey = int | str | tuple[int, int, str]
-"""An object or index by its id; a relation or index by database, schema and name; all others by `named` or as lists."""
+"""An id; the database, schema and name of a relation, index or type; or a string from one of the functions below."""
 
 SHARED_OBJECTS: Final = "*"
 """The list of all databases, schemas and roles."""
 
 
 def relations_of(database_id: int) -> str:
-    """The list of all relations of a database."""
+    """Return the key of the list of all relations, types and functions of a database."""
     return f"*{database_id}"
 
 
-def is_list(use: LookupKey) -> bool:
-    """Whether it is a whole list, which every change of one of its objects touches."""
-    return isinstance(use, str) and use[0] == "*"
+def is_list(key: LookupKey) -> bool:
+    """Tell whether the key is that of a whole list, which is written by every change of one of its members."""
+    return isinstance(key, str) and key[0] == "*"
 
 
 def named(kind: str, name: str) -> str:
-    """A database, schema or role by its name."""
+    """Return the key of a database, schema or role by its name."""
     return f"{kind} {name}"
 
 
-def powers_of(object_id: int) -> str:
-    """The part of a role or a database that decides on rights: a new password or setting disturbs no transaction."""
+def functions_named(database_id: int, name: str) -> str:
+    """Return the key of the functions of one name, in all schemas."""
+    return named(f"function {database_id}", name)
+
+
+def attributes_of(object_id: int) -> str:
+    """Return the key of the `role_attributes` of a role or a database."""
     return f"powers {object_id}"
 
 
-def powers(found: Descriptor | None) -> object:
-    """That part."""
+def role_attributes(found: Descriptor | None) -> object:
+    """Return the part of a role or a database that decides on privileges. A new password or setting is not in it, and
+    so disturbs no transaction."""
     if isinstance(found, RoleDesc):
         return found.name, found.superuser, found.inherit, found.bypassrls, found.memberships
     if isinstance(found, DatabaseDesc):
@@ -58,29 +63,47 @@ def powers(found: Descriptor | None) -> object:
     return None
 
 
-def functions_named(database_id: int, name: str) -> str:
-    """The functions of one name, in all schemas."""
-    return named(f"function {database_id}", name)
+def dependents_of(object_id: int) -> str:
+    """Return the key of the objects that depend on an object, are in it, or are owned by it."""
+    return f"dependents {object_id}"
 
 
-def lookup_keys(found: Descriptor) -> Collection[LookupKey]:
-    """Every use that finds this object."""
+def members_of(database_id: int, schema_id: int) -> str:
+    """Return the key of the objects in a schema. It names the database, because all databases share `public`."""
+    return f"dependents {schema_id} {database_id}"
+
+
+def lookup_keys(found: Descriptor) -> list[LookupKey]:
+    """Return the keys that find this object by an id or a name."""
     match found:
-        case TableDesc(database_id=database, schema_id=schema):
-            ways: list[LookupKey] = [found.id, (database, schema, found.name), relations_of(database)]
-            for index in (found.primary, *found.indexes):
-                ways += [index.id, (database, schema, index.name)]
-            return ways
-        case (
-            SequenceDesc(database_id=database, schema_id=schema)
-            | ViewDesc(database_id=database, schema_id=schema)
-            | TypeDesc(database_id=database, schema_id=schema)
-        ):
-            return [found.id, (database, schema, found.name), relations_of(database)]
-        case FunctionDesc(database_id=database):
-            return [found.id, functions_named(database, found.name), relations_of(database)]
         case DatabaseDesc():
-            return [found.id, named("database", found.name), SHARED_OBJECTS]
+            return [found.id, named("database", found.name)]
         case SchemaDesc():
-            return [found.id, named("schema", found.name), SHARED_OBJECTS]
-    return [found.id, named("role", found.name), SHARED_OBJECTS]
+            return [found.id, named("schema", found.name)]
+        case RoleDesc():
+            return [found.id, named("role", found.name)]
+        case FunctionDesc():
+            return [found.id, functions_named(found.database_id, found.name)]
+    keys: list[LookupKey] = [found.id, (found.database_id, found.schema_id, found.name)]
+    if isinstance(found, TableDesc):
+        for index in (found.primary, *found.indexes):
+            keys += [index.id, (found.database_id, found.schema_id, index.name)]
+    return keys
+
+
+def list_key(found: Descriptor) -> str:
+    """Return the key of the list that this object is in."""
+    if isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):
+        return SHARED_OBJECTS
+    return relations_of(found.database_id)
+
+
+def dependency_keys(found: Descriptor | None) -> set[str]:
+    """Return the keys of the sets of dependents that this object is in."""
+    if found is None:
+        return set()
+    targets = {*referenced_ids(found), getattr(found, "database_id", 0), getattr(found, "owner_id", 0)}
+    keys = {dependents_of(target) for target in targets - {0, found.id}}
+    if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):
+        keys.add(members_of(found.database_id, found.schema_id))
+    return keys

@@ -1,14 +1,16 @@
-"""The catalogue as one immutable value, at one version; what binding and planning read.
+"""The catalog at one version, as an immutable value. Binding and planning read it.
 
 Invariants:
-1. A `Catalog` never changes; a change makes a new one (`with_changes`).
-2. `private` marks a catalogue with uncommitted DDL of one transaction: what is derived from it ends with it.
-3. Whatever is looked up in a copy made by `noting` is noted, also what is not there (rule D9).
+1. A `Catalog` never changes. A change makes a new one that shares all unchanged parts (`with_changes`).
+2. A `private` catalog has the uncommitted DDL of one transaction.
+3. A copy made by `tracking` adds every look-up to a read set, whether or not it finds anything (rule D9).
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
 
 from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
@@ -24,218 +26,225 @@ from txndb.sql.catalog.descriptors import (
     TypeDesc,
     ViewDesc,
 )
+from txndb.sql.catalog.persistent import PersistentMap
 from txndb.sql.catalog.readset import (
     SHARED_OBJECTS,
     LookupKey,
+    attributes_of,
+    dependency_keys,
+    dependents_of,
     functions_named,
+    list_key,
     lookup_keys,
+    members_of,
     named,
-    powers,
-    powers_of,
     relations_of,
+    role_attributes,
 )
 from txndb.sql.types.core import USER_TYPES, name_user_type, type_owner
 
 Relation = TableDesc | SequenceDesc | ViewDesc
+Change = tuple[Descriptor | None, Descriptor | None]
+"""An object before and after a change. None means that it does not exist."""
+
+_NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
+_FUNCTIONS: Final = "functions"
+_BUILT_IN_ROLES: Final = {role.name: role for role in BUILT_IN_ROLES.values()}
 
 
 class Catalog:
-    """All descriptors at one version, with look-ups by name and id."""
+    """All descriptors at one version, with look-ups by name, by id and by dependency."""
 
-    __slots__ = (
-        "_databases",
-        "_functions",
-        "_indexes",
-        "_relations",
-        "_roles",
-        "_schemas",
-        "_types",
-        "derived",
-        "descriptors",
-        "noted",
-        "private",
-        "version",
-    )
+    __slots__ = ("_groups", "_named", "derived", "descriptors", "noted", "private", "version")
 
     def __init__(self, version: int, descriptors: Iterable[Descriptor], *, private: bool = False) -> None:
         self.version = version
         self.private = private
-        self.descriptors: Mapping[int, Descriptor] = {
-            d.id: d for d in sorted(descriptors, key=lambda d: d.id)
-        }
         self.noted: set[LookupKey] | None = None
-        """Where look-ups are noted; None: nowhere."""
+        """The read set that look-ups are added to, if there is one."""
         self.derived: dict[object, object] = {}
-        """A memo for values computed from this catalogue (codecs, virtual rows), dropped with it."""
-        self._databases: dict[str, DatabaseDesc] = {}
-        self._schemas: dict[tuple[int, str], SchemaDesc] = {}
-        self._roles: dict[str, RoleDesc] = {role.name: role for role in BUILT_IN_ROLES.values()}
-        self._functions: dict[tuple[int, str], list[FunctionDesc]] = {}
-        self._relations: dict[tuple[int, int, str], Relation] = {}
-        self._types: dict[tuple[int, int, str], TypeDesc] = {}
-        self._indexes: dict[tuple[int, int, str], tuple[TableDesc, IndexDesc]] = {}
-        for descriptor in self.descriptors.values():
-            self._enter(descriptor)
+        """A memo for values computed from this catalog (codecs, virtual rows), dropped with it."""
+        self.descriptors: PersistentMap[int, Descriptor] = _NOTHING
+        """The descriptors by id. Reading them here adds nothing to the read set."""
+        self._named: PersistentMap[LookupKey, tuple[Descriptor, ...]] = _NOTHING
+        """The few objects that each id or name finds, in the order of their ids."""
+        self._groups: PersistentMap[LookupKey, PersistentMap[int, Descriptor]] = _NOTHING
+        """The members of each list and of each set of dependents."""
+        self._apply({descriptor.id: descriptor for descriptor in descriptors})
 
-    def _enter(self, descriptor: Descriptor) -> None:
-        match descriptor:
-            case DatabaseDesc():
-                self._databases[descriptor.name] = descriptor
-            case SchemaDesc():
-                self._schemas[descriptor.database_id, descriptor.name] = descriptor
-            case RoleDesc():
-                self._roles[descriptor.name] = descriptor
-            case TableDesc(database_id=database, schema_id=schema):
-                self._relations[database, schema, descriptor.name] = descriptor
-                for index in (descriptor.primary, *descriptor.indexes):
-                    if index is not descriptor.primary or descriptor.has_primary_key:
-                        self._indexes[database, schema, index.name] = (descriptor, index)
-            case FunctionDesc():
-                self._functions.setdefault((descriptor.database_id, descriptor.name), []).append(descriptor)
-            case TypeDesc():
-                self._types[descriptor.database_id, descriptor.schema_id, descriptor.name] = descriptor
-                name_user_type(descriptor.oid, descriptor.name)
-            case SequenceDesc() | ViewDesc():
-                self._relations[descriptor.database_id, descriptor.schema_id, descriptor.name] = descriptor
+    def _apply(self, changes: Mapping[int, Descriptor | None]) -> None:
+        """Bring the maps of a catalog under construction up to date. The value None drops an object."""
+        names: dict[LookupKey, dict[int, Descriptor | None]] = defaultdict(dict)
+        groups: dict[LookupKey, dict[int, Descriptor | None]] = defaultdict(dict)
+        for object_id, new in changes.items():
+            for found, entry in ((self.descriptors.get(object_id), None), (new, new)):
+                if found is None:
+                    continue
+                for key in lookup_keys(found):
+                    names[key][object_id] = entry
+                for key in (list_key(found), *dependency_keys(found)):
+                    groups[key][object_id] = entry
+                if isinstance(found, FunctionDesc):
+                    groups[_FUNCTIONS][object_id] = entry
+            if isinstance(new, TypeDesc):
+                name_user_type(new.oid, new.name)
+        self.descriptors = self.descriptors.updated(changes)
+        self._named = self._named.updated(
+            {key: _merged(self._named.get(key, ()), entries) or None for key, entries in names.items()}
+        )
+        self._groups = self._groups.updated(
+            {key: self._groups.get(key, _NOTHING).updated(entries) or None for key, entries in groups.items()}
+        )
 
-    def noting(self, noted: set[LookupKey] | None) -> Catalog:
-        """The same catalogue, which adds to `noted` what is looked up in it."""
+    def tracking(self, noted: set[LookupKey] | None) -> Catalog:
+        """Return the same catalog, which adds the keys that are looked up in it to `noted`."""
         made = Catalog.__new__(Catalog)
-        made.version, made.private, made.noted = self.version, self.private, noted
-        made.descriptors, made.derived, made._functions = self.descriptors, self.derived, self._functions
-        made._databases, made._schemas, made._roles = self._databases, self._schemas, self._roles
-        made._relations, made._indexes, made._types = self._relations, self._indexes, self._types
+        made.version, made.private, made.noted, made.derived = self.version, self.private, noted, self.derived
+        made.descriptors, made._named, made._groups = self.descriptors, self._named, self._groups
         return made
 
-    def note(self, uses: Iterable[LookupKey]) -> None:
-        """Note what was looked up earlier, for an answer that was kept."""
+    def note(self, keys: Iterable[LookupKey]) -> None:
+        """Add keys to the read set, for an answer that was computed earlier."""
         if self.noted is not None:
-            self.noted.update(uses)
+            self.noted.update(keys)
 
-    def database(self, name: str) -> DatabaseDesc | None:
-        """The database of that name."""
-        if self.noted is not None:
-            self.noted.add(named("database", name))
-        return self._databases.get(name)
+    # --- by name and id
 
-    def schema(self, name: str, database_id: int = 0) -> SchemaDesc | None:
-        """The schema of that name in a database; 0: one that all have."""
-        if self.noted is not None:
-            self.noted.add(named("schema", name))
-        return self._schemas.get((database_id, name)) or self._schemas.get((0, name))
-
-    def role(self, name: str) -> RoleDesc | None:
-        """The role of that name."""
-        if self.noted is not None:
-            self.noted.add(named("role", name))
-        return self._roles.get(name)
-
-    def relation(self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID) -> Relation | None:
-        """The table, sequence or view of that name."""
-        key = (database_id, schema_id, name)
+    def _find(self, key: LookupKey) -> Any:
         if self.noted is not None:
             self.noted.add(key)
-        return self._relations.get(key)
+        return self._named.get(key, ())
+
+    def database(self, name: str) -> DatabaseDesc | None:
+        """Return the database of that name."""
+        return next(iter(self._find(named("database", name))), None)
+
+    def schema(self, name: str, database_id: int = 0) -> SchemaDesc | None:
+        """Return the schema of that name in a database, or else the one that all databases share."""
+        shared: SchemaDesc | None = None
+        schema: SchemaDesc
+        for schema in self._find(named("schema", name)):
+            if schema.database_id == database_id:
+                return schema
+            if schema.database_id == 0:
+                shared = schema
+        return shared
+
+    def role(self, name: str) -> RoleDesc | None:
+        """Return the role of that name."""
+        return next(iter(self._find(named("role", name))), _BUILT_IN_ROLES.get(name))
+
+    def relation(self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID) -> Relation | None:
+        """Return the table, sequence or view of that name."""
+        for found in reversed(self._find((database_id, schema_id, name))):
+            if found.name == name and isinstance(found, Relation):
+                return found
+        return None
 
     def table(self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID) -> TableDesc | None:
-        """The table of that name."""
+        """Return the table of that name."""
         found = self.relation(database_id, name, schema_id)
         return found if isinstance(found, TableDesc) else None
 
     def type(self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID) -> TypeDesc | None:
-        """The stored type of that name."""
-        key = (database_id, schema_id, name)
-        if self.noted is not None:
-            self.noted.add(key)
-        return self._types.get(key)
+        """Return the stored type of that name."""
+        return next((d for d in self._find((database_id, schema_id, name)) if isinstance(d, TypeDesc)), None)
 
     def type_by_oid(self, oid: int) -> TypeDesc | None:
-        """The stored type that an oid means, be it the type's or that of its arrays."""
+        """Return the stored type that has this oid, or whose array type has it."""
         found = self.by_id(type_owner(oid)) if oid >= USER_TYPES else None
         return found if isinstance(found, TypeDesc) else None
 
-    def types(self, database_id: int) -> list[TypeDesc]:
-        """The database's stored types, by id."""
-        self.note((relations_of(database_id),))
-        found = [d for d in self.descriptors.values() if isinstance(d, TypeDesc)]
-        return [d for d in found if d.database_id == database_id]
-
     @property
     def has_functions(self) -> bool:
-        """Whether users have made any, in any database. Not noted: who calls one has looked it up."""
-        return bool(self._functions)
+        """Whether any database has a user's function. This is not tracked: a caller has looked its function up."""
+        return _FUNCTIONS in self._groups
 
     def overloads(self, database_id: int, name: str) -> Sequence[FunctionDesc]:
-        """The functions and procedures of that name, in all schemas."""
-        if self.noted is not None:
-            self.noted.add(functions_named(database_id, name))
-        return self._functions.get((database_id, name), ())
-
-    def functions(self, database_id: int) -> list[FunctionDesc]:
-        """The database's functions and procedures, by id."""
-        self.note((relations_of(database_id),))
-        found = [d for d in self.descriptors.values() if isinstance(d, FunctionDesc)]
-        return [d for d in found if d.database_id == database_id]
+        """Return the functions and procedures of that name, in all schemas."""
+        found: Sequence[FunctionDesc] = self._find(functions_named(database_id, name))
+        return found
 
     def index(
         self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID
     ) -> tuple[TableDesc, IndexDesc] | None:
-        """The index of that name, with its table."""
-        key = (database_id, schema_id, name)
-        if self.noted is not None:
-            self.noted.add(key)
-        return self._indexes.get(key)
+        """Return the index of that name, with its table."""
+        for table in reversed(self._find((database_id, schema_id, name))):
+            for index in reversed(table.named_indexes) if isinstance(table, TableDesc) else ():
+                if index.name == name:
+                    return table, index
+        return None
+
+    def name_taken(self, database_id: int, schema_id: int, name: str) -> bool:
+        """Tell whether a relation or an index has that name. They share one name space."""
+        return bool(self.relation(database_id, name, schema_id) or self.index(database_id, name, schema_id))
 
     def by_id(self, object_id: int) -> Descriptor | None:
-        """Whatever has that id."""
+        """Return the object that has this id."""
         if self.noted is not None:
             self.noted.add(object_id)
         return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
 
-    def for_powers(self, object_id: int) -> Descriptor | None:
-        """A role or a database, of which only `uses.powers` is looked at."""
+    def role_or_database(self, object_id: int) -> Descriptor | None:
+        """Return a role or a database, for a caller that reads only its `role_attributes`."""
         if self.noted is not None:
-            self.noted.add(powers_of(object_id))
+            self.noted.add(attributes_of(object_id))
         return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
 
-    def name_taken(self, database_id: int, schema_id: int, name: str) -> bool:
-        """Whether a table, sequence or index of that name exists (they share one name space)."""
-        key = (database_id, schema_id, name)
-        if self.noted is not None:
-            self.noted.add(key)
-        return key in self._relations or key in self._indexes
+    # --- by dependency
+
+    def dependents(self, object_id: int) -> list[Descriptor]:
+        """Return, by id, the other objects that depend on an object (`referenced_ids`), that a role owns, or that are
+        in a database. Use `in_schema` for a schema.
+
+        The caller conflicts with DDL that adds to these objects, or that changes or drops one of them (rule D10).
+        """
+        return self._dependents(dependents_of(object_id))
+
+    def in_schema(self, database_id: int, schema_id: int) -> list[Descriptor]:
+        """Return the relations, types and functions of a schema, by id. They are tracked as by `dependents`."""
+        return self._dependents(members_of(database_id, schema_id))
+
+    def _dependents(self, key: LookupKey) -> list[Descriptor]:
+        members = self._groups.get(key, _NOTHING)
+        self.note((key, *members))
+        return list(members.values())
+
+    # --- whole lists, each in the order of ids
+
+    def _list(self, key: LookupKey, kind: Any) -> list[Any]:
+        self.note((key,))
+        return [found for found in self._groups.get(key, _NOTHING).values() if isinstance(found, kind)]
 
     def tables(self, database_id: int) -> list[TableDesc]:
-        """The database's tables, by id."""
-        self.note((relations_of(database_id),))
-        return [
-            d for d in self.descriptors.values() if isinstance(d, TableDesc) and d.database_id == database_id
-        ]
+        return self._list(relations_of(database_id), TableDesc)
 
     def sequences(self, database_id: int) -> list[SequenceDesc]:
-        """The database's sequences, by id."""
-        self.note((relations_of(database_id),))
-        return [
-            d
-            for d in self.descriptors.values()
-            if isinstance(d, SequenceDesc) and d.database_id == database_id
-        ]
-
-    def relations(self, database_id: int) -> list[Relation]:
-        """All that, by id."""
-        self.note((relations_of(database_id),))
-        found = [d for d in self.descriptors.values() if isinstance(d, TableDesc | SequenceDesc | ViewDesc)]
-        return [d for d in found if d.database_id == database_id]
+        return self._list(relations_of(database_id), SequenceDesc)
 
     def views(self, database_id: int) -> list[ViewDesc]:
-        """The database's views, by id."""
-        self.note((relations_of(database_id),))
-        return [
-            d for d in self.descriptors.values() if isinstance(d, ViewDesc) and d.database_id == database_id
-        ]
+        return self._list(relations_of(database_id), ViewDesc)
+
+    def relations(self, database_id: int) -> list[Relation]:
+        return self._list(relations_of(database_id), Relation)
+
+    def types(self, database_id: int) -> list[TypeDesc]:
+        return self._list(relations_of(database_id), TypeDesc)
+
+    def functions(self, database_id: int) -> list[FunctionDesc]:
+        return self._list(relations_of(database_id), FunctionDesc)
+
+    def databases(self) -> list[DatabaseDesc]:
+        return self._list(SHARED_OBJECTS, DatabaseDesc)
+
+    def roles(self) -> list[RoleDesc]:
+        return self._list(SHARED_OBJECTS, RoleDesc)
+
+    def schemas(self, database_id: int) -> list[SchemaDesc]:
+        return [d for d in self._list(SHARED_OBJECTS, SchemaDesc) if d.database_id in (0, database_id)]
 
     def contents(self, database_id: int) -> list[SchemaDesc | Relation | TypeDesc | FunctionDesc]:
-        """All that is in a database and in no other."""
+        """Return the schemas, then the relations, types and functions that belong to this database alone."""
         schemas = [schema for schema in self.schemas(database_id) if schema.database_id]
         return [
             *schemas,
@@ -244,59 +253,45 @@ class Catalog:
             *self.functions(database_id),
         ]
 
-    def databases(self) -> list[DatabaseDesc]:
-        """All databases, by id."""
-        self.note((SHARED_OBJECTS,))
-        return [d for d in self.descriptors.values() if isinstance(d, DatabaseDesc)]
-
-    def schemas(self, database_id: int) -> list[SchemaDesc]:
-        """A database's stored schemas, by id."""
-        self.note((SHARED_OBJECTS,))
-        found = [d for d in self.descriptors.values() if isinstance(d, SchemaDesc)]
-        return [d for d in found if d.database_id in (0, database_id)]
-
-    def roles(self) -> list[RoleDesc]:
-        """All stored roles, by id."""
-        self.note((SHARED_OBJECTS,))
-        return [d for d in self.descriptors.values() if isinstance(d, RoleDesc)]
+    # --- changes
 
     def with_changes(self, put: Iterable[Descriptor], dropped: Iterable[int]) -> Catalog:
-        """This catalogue with descriptors replaced, added and removed; private to its transaction."""
-        merged = dict(self.descriptors)
-        for object_id in dropped:
-            merged.pop(object_id, None)
-        for descriptor in put:
-            merged[descriptor.id] = descriptor
-        made = Catalog(self.version, merged.values(), private=True)
-        made.noted = self.noted
+        """Return a private catalog with descriptors replaced, added and removed."""
+        made = self.tracking(self.noted)
+        made.private, made.derived = True, {}
+        made._apply(dict.fromkeys(dropped) | {descriptor.id: descriptor for descriptor in put})
         return made
+
+    def changes_since(self, before: Catalog) -> list[Change]:
+        """Return the objects that differ from `before`, by id. Parts that the two catalogs share are not read."""
+        old, new = before.descriptors, self.descriptors
+        pairs = [(old.get(key), new.get(key)) for key in sorted(new.differing_keys(old))]
+        return [(was, now) for was, now in pairs if was != now]
 
     def rebased(self, before: Catalog, after: Catalog) -> Catalog:
-        """This catalogue, which is `before` with changes, as `after` with the same changes."""
-        if self.descriptors is before.descriptors:
+        """Given that this catalog is `before` with private changes, return `after` with the same changes."""
+        ours, old, new = self.descriptors, before.descriptors, after.descriptors
+        if ours is old:
             return after
-        known = before.descriptors
-        put = [found for found in self.descriptors.values() if known.get(found.id) is not found]
-        made = after.with_changes(
-            put, [object_id for object_id in known if object_id not in self.descriptors]
-        )
-        made.noted = None
+        made = self.tracking(None)
+        made.version, made.derived = after.version, {}
+        made._apply({key: new.get(key) for key in new.differing_keys(old) if ours.get(key) is old.get(key)})
         return made
 
 
-def touched(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
-    """What a change from the one to the other touches."""
-    old, new = before.descriptors, after.descriptors
-    found: set[LookupKey] = set()
-    if old is not new:
-        for was in old.values():
-            now = new.get(was.id)
-            if now is not was and now != was:
-                found.update(lookup_keys(was))
-                if powers(was) != powers(now):
-                    found.add(powers_of(was.id))
-                if now is not None:
-                    found.update(lookup_keys(now))
-        for made in new.keys() - old.keys():
-            found.update(lookup_keys(new[made]))
-    return frozenset(found)
+def _merged(found: Iterable[Descriptor], changes: Mapping[int, Descriptor | None]) -> tuple[Descriptor, ...]:
+    merged = {descriptor.id: descriptor for descriptor in found} | dict(changes)
+    return tuple(descriptor for key in sorted(merged) if (descriptor := merged[key]) is not None)
+
+
+def write_set(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
+    """Return the keys whose answers differ between two catalogs."""
+    keys: set[LookupKey] = set()
+    for was, now in after.changes_since(before):
+        keys |= dependency_keys(was) ^ dependency_keys(now)
+        for found in (was, now):
+            if found is not None:
+                keys.update(lookup_keys(found), (list_key(found),))
+        if was is not None and role_attributes(was) != role_attributes(now):
+            keys.add(attributes_of(was.id))
+    return frozenset(keys)

@@ -183,7 +183,7 @@ class CatalogContext(msgspec.Struct, eq=False):
         kept: Any = self.catalog.derived.get(key)
         if kept is None:
             noted: set[LookupKey] = set()
-            allowed = self.info.authority(self.catalog.noting(noted)).has(found, any_of)
+            allowed = self.info.authority(self.catalog.tracking(noted)).has(found, any_of)
             kept = self.catalog.derived[key] = allowed, noted
         self.catalog.note(kept[1])
         if not kept[0]:

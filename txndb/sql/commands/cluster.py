@@ -23,7 +23,7 @@ async def configure_zone(
         raise sql_error("42601", "conflicting or redundant options", position=node.pos)
     if node.table is not None:
         with reading(session.services, block) as used:
-            catalog = await used.noting_catalog()
+            catalog = await used.tracking_catalog()
         try:
             table_id = find_table(catalog, session.context.info, node.table).id
         except SqlError as error:

@@ -25,7 +25,7 @@ async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
     txn = block.write_txn(what)
     # It needs whole tables: behind patient writers, who do not queue, it would never have one.
     txn.patient = False
-    x = session.context.exec_context(block, await block.noting_catalog(), ())
+    x = session.context.exec_context(block, await block.tracking_catalog(), ())
     return DdlContext(
         session.services.kv, txn, x, session.context.info, session.services.virtual, session.env
     )

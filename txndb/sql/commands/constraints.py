@@ -23,7 +23,7 @@ async def set_constraints(
     if block is None:
         session.notice("WARNING", "25P01", "SET CONSTRAINTS can only be used in transaction blocks")
     with reading(session.services, block) as used:
-        catalog = await used.noting_catalog()
+        catalog = await used.tracking_catalog()
         found = [
             constraint
             for name in node.names

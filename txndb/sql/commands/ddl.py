@@ -164,7 +164,7 @@ async def alter(
     if len(splits(node)) != len(node.actions):
         raise FeatureNotSupportedError("SPLIT AT cannot be combined with other actions", position=node.pos)
     with reading(session.services, block) as used:
-        catalog = await used.noting_catalog()
+        catalog = await used.tracking_catalog()
         x = session.context.exec_context(used, catalog, p)
         keys = split_keys(catalog, session.context.info, session.services.virtual, node, x)
         _, start, end = span_of(catalog, session.context.info, node.table, node.kind)
@@ -183,7 +183,7 @@ async def vacuum(session: Session, node: Any, _s: Source, _p: Any, block: Block 
     """VACUUM and ANALYZE."""
     vacuum = isinstance(node, ast.Vacuum)
     with reading(session.services, block) as used:
-        catalog = await used.noting_catalog()
+        catalog = await used.tracking_catalog()
         must_know_options("VACUUM" if vacuum else "ANALYZE", node.options, _VACUUM_OPTIONS)
         may = session.context.info.authority(catalog)
         for target in node.targets:

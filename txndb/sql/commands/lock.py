@@ -44,7 +44,7 @@ async def lock_tables(
     if block is None:
         raise sql_error("25P01", "LOCK TABLE can only be used in transaction blocks")
     context = session.context
-    st = BindContext(await block.noting_catalog(), context.info, session.services.virtual, [], context.env)
+    st = BindContext(await block.tracking_catalog(), context.info, session.services.virtual, [], context.env)
     tables = [table for name in node.names for table in _tables_of(st, name, node)]
     if node.mode == "ACCESS SHARE":
         return Result("LOCK TABLE")

@@ -34,7 +34,7 @@ async def prepare(
         raise sql_error("42P05", f'prepared statement "{node.name}" already exists')
     with reading(session.services, block) as used:
         context = session.context
-        catalog = await used.noting_catalog()
+        catalog = await used.tracking_catalog()
         statement = BindContext(catalog, context.info, session.services.virtual, [], context.env)
         given = tuple(resolve_type_name(statement, t) for t in node.types)
         constrained = []
@@ -83,7 +83,7 @@ async def _test_domains(
 ) -> None:
     """Fail if an argument of EXECUTE violates its domain. A query does it, because a CHECK may call functions."""
     with reading(session.services, block) as used:
-        catalog = await used.noting_catalog()
+        catalog = await used.tracking_catalog()
     tests = []
     for number, type_id, declared in prepared.constrained:
         stored = catalog.by_id(type_id)  # it may have been renamed since

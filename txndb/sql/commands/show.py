@@ -31,7 +31,7 @@ async def show_ranges(
 ) -> Result:
     """SHOW RANGES."""
     with reading(session.services, block) as used:
-        catalog = await used.noting_catalog()
+        catalog = await used.tracking_catalog()
     _, start, end = span_of(catalog, session.context.info, node.name, node.kind)
     rows: list[tuple[Any, ...]] = []
     for one in await session.services.admin.ranges(start, end):
@@ -77,7 +77,7 @@ async def show_objects(
 ) -> Result:
     """SHOW TABLES, DATABASES, SCHEMAS, COLUMNS, INDEXES."""
     with reading(session.services, block) as used:
-        catalog = await used.noting_catalog()
+        catalog = await used.tracking_catalog()
     rows = object_rows(catalog, session.context.info, node)
     return Result(f"SHOW {len(rows)}", objects_columns(node), rows)
 

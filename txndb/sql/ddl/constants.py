@@ -36,7 +36,7 @@ def follow_regclasses(c: DdlContext, before: Catalog) -> None:
         return
     c.catalog.note((relations_of(c.info.database_id),))  # no text with the old name may commit meanwhile (D9)
     for kept in texts_with(c, c.catalog, [old[one].name.replace("'", "''") for one in moved]):
-        if (text := _with_relations(c, before.noting(None), kept, moved)) != kept.text:
+        if (text := _with_relations(c, before.tracking(None), kept, moved)) != kept.text:
             kept.put(c, text)
 
 

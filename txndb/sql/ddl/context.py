@@ -67,7 +67,9 @@ class DdlContext:
     def owned(self, made: T, owner_id: int = 0) -> T:
         """A new object as the current user's, or that role's, with the rights that such a one begins with."""
         made = msgspec.structs.replace(made, owner_id=owner_id or self.info.role_id)
-        if self.catalog.for_powers(made.owner_id) is None:  # noted: the role is not dropped meanwhile (D9)
+        if (
+            self.catalog.role_or_database(made.owner_id) is None
+        ):  # noted: the role is not dropped meanwhile (D9)
             raise sql_error("42704", f'role "{self.info.user}" does not exist')
         return msgspec.structs.replace(made, acl=new_acl(self.database, made))
 

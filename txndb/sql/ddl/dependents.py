@@ -42,7 +42,7 @@ def _title(catalog: Catalog, found: _Named) -> str:
 
 async def drop_dependents(c: DdlContext, before: Catalog, *, cascade: bool) -> None:
     """Of all that has gone since `before`, and of what goes with it."""
-    old = before.noting(None)
+    old = before.tracking(None)
     while True:
         gone = {
             d.id: d

@@ -220,7 +220,7 @@ def _drop_found(c: DdlContext, table: TableDesc) -> None:
 
 def _leave_families(c: DdlContext, before: Catalog, what: str, *, cascade: bool) -> None:
     """Of the tables that went since `before`: partitions go too, other children by CASCADE; parents forget them."""
-    gone = [t for t in before.noting(None).tables(c.info.database_id) if t.id not in c.catalog.descriptors]
+    gone = [t for t in before.tracking(None).tables(c.info.database_id) if t.id not in c.catalog.descriptors]
     for table in gone:
         for child_id in table.child_ids:
             if isinstance(child := c.catalog.by_id(child_id), TableDesc):
@@ -240,7 +240,7 @@ def _leave_families(c: DdlContext, before: Catalog, what: str, *, cascade: bool)
 def _drop_keys_to(c: DdlContext, before: Catalog, what: str, *, cascade: bool) -> None:
     """Foreign keys of other tables to those that went with `what` since `before`."""
     here = c.info.database_id
-    before, after = before.noting(None), c.catalog.noting(None)
+    before, after = before.tracking(None), c.catalog.tracking(None)
     needing: list[tuple[TableDesc, ForeignKeyDesc]] = []
     on = ""
     for table in before.tables(here):
@@ -257,7 +257,7 @@ def drop_defaults(c: DdlContext, before: Catalog, what: str, cascade: bool) -> N
     """Defaults that name a sequence which went with `what` since `before`: they go as well by CASCADE, else 2BP01."""
     here = c.info.database_id
     # Nothing is noted: whoever adds such a default looks up the sequence, which this changes (D9).
-    before, after = before.noting(None), c.catalog.noting(None)
+    before, after = before.tracking(None), c.catalog.tracking(None)
     gone = {s.name for s in before.sequences(here)} - {s.name for s in after.sequences(here)}
     if not gone:
         return

@@ -125,7 +125,7 @@ def texts_with(c: DdlContext, catalog: Catalog, names: Iterable[str]) -> list[Ke
 
 def bound_mentions(c: DdlContext, catalog: Catalog, kept: KeptText) -> list[Mention]:
     """What a text names in that catalogue, and where; raises if it means nothing there."""
-    st, owner = c.inspecting(catalog.noting(None)), kept.owner
+    st, owner = c.inspecting(catalog.tracking(None)), kept.owner
     st.mentions, st.variables = [], None
     whole = kept.is_statement
     st.info = replace(st.info, search_path=owner.search_path if whole else ("public", *st.info.search_path))
@@ -180,7 +180,7 @@ def spliced(text: str, names: Mapping[int, str], aliases: Mapping[int, str]) -> 
 
 def follow_renames(c: DdlContext, before: Catalog) -> None:
     """Make the texts name what they named in `before`."""
-    old, new = before.noting(None), c.catalog.noting(None)
+    old, new = before.tracking(None), c.catalog.tracking(None)
     moved: set[int] = set()
     columns: dict[tuple[int, str], str] = {}
     for was in old.descriptors.values():

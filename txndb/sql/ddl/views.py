@@ -134,7 +134,7 @@ def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
 def check_views(c: DdlContext, before: Catalog, what: str, *, cascade: bool) -> None:
     """Views that the change since `before` has left without something they read: by CASCADE they go too, else 2BP01."""
     here = c.info.database_id
-    old, new = before.noting(None), c.catalog.noting(None)
+    old, new = before.tracking(None), c.catalog.tracking(None)
     views = new.views(here)
     gone: list[str] = []
     while views:
@@ -153,7 +153,7 @@ def check_views(c: DdlContext, before: Catalog, what: str, *, cascade: bool) -> 
             )
         gone += [view.name for view in broken]
         c.apply([], [view.id for view in broken])
-        new = c.catalog.noting(None)
+        new = c.catalog.tracking(None)
         views = new.views(here)
     c.cascaded += [f"view {name}" for name in gone]
 

@@ -114,7 +114,7 @@ class CallStack:
             if found is None:
                 uses: set[LookupKey] = set()
                 st = BindContext(
-                    catalog.noting(uses), context.info, context.services.virtual, [], context.env
+                    catalog.tracking(uses), context.info, context.services.virtual, [], context.env
                 )
                 try:
                     found = make(st), frozenset(uses)

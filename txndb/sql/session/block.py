@@ -21,7 +21,7 @@ from txndb.ids import Timestamp
 from txndb.sql.catalog.acl.historical import with_rights_of
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import Catalog, touched
+from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.executor.deferred import Deferred
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.notifications import PendingNotifies
@@ -250,7 +250,7 @@ class Block:
             if past:
                 lease = await leases.acquire_at(self.view)
                 with reading(self.services, None) as today:
-                    lease.catalog = with_rights_of(await today.noting_catalog(), lease.catalog)
+                    lease.catalog = with_rights_of(await today.tracking_catalog(), lease.catalog)
             else:
                 held = leases.cached(age)
                 lease = held if held is not None else await self._unlocked(leases.acquire(age, self.view))
@@ -275,9 +275,9 @@ class Block:
             except CatalogOutdatedError:
                 await self.renew()
             else:
-                return catalog.noting(self.lease.noted) if self.lease is not None else catalog
+                return catalog.tracking(self.lease.noted) if self.lease is not None else catalog
 
-    async def noting_catalog(self) -> Catalog:
+    async def tracking_catalog(self) -> Catalog:
         """The same for statements that may look up anything: the newest there is, and what they look up is noted."""
         catalog = await self.current_catalog()
         if self.lease is None:
@@ -285,7 +285,7 @@ class Block:
         if not self.lease.is_newest():
             await self.renew()
             catalog = await self.current_catalog()
-        return catalog.noting(self.lease.noted)
+        return catalog.tracking(self.lease.noted)
 
     async def renew(self) -> None:
         """Go on under a newer lease. Raises `RetryError` if something that was used is not the same there (D9)."""
@@ -407,7 +407,7 @@ class Block:
                     self.txn.commit_within(within)
                 if self.own_ddl and self.lease is not None:
                     assert self.base is not None and self.catalog is not None
-                    self.lease.changes = touched(self.base, self.catalog)
+                    self.lease.changes = write_set(self.base, self.catalog)
                     await self.services.leases.revoke(self.txn, self.lease)
                     if self.tenure is not None:
                         self.txn.commit_within(self.tenure)

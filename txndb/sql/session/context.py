@@ -66,25 +66,25 @@ class SessionContext:
         """Whether a transaction that says nothing of it may not write."""
         self.isolation = ""
         """Its level."""
-        self._noting = self.functions.catalog
+        self._tracking = self.functions.catalog
         self.take_settings()
 
     def look_into(self, catalog: Catalog, block: Block) -> Catalog:
         """Functions look into this catalogue, and what they find is noted as used in `block` (D9)."""
-        lease, noting = block.lease, self._noting
+        lease, tracking = block.lease, self._tracking
         noted = lease.noted if lease is not None else None
-        if noting.derived is catalog.derived:
-            noting.noted = noted
+        if tracking.derived is catalog.derived:
+            tracking.noted = noted
         else:
-            noting = self._noting = catalog.noting(noted)
-        self.functions.catalog = noting
-        return noting
+            tracking = self._tracking = catalog.tracking(noted)
+        self.functions.catalog = tracking
+        return tracking
 
     @asynccontextmanager
     async def looking(self, block: Block | None) -> AsyncIterator[Catalog]:
         """`look_into` the newest catalogue, for a statement that does not begin its transaction's work."""
         with reading(self.services, block if block is not None and block.started else None) as used:
-            yield self.look_into(await used.noting_catalog(), used)
+            yield self.look_into(await used.tracking_catalog(), used)
 
     def take_settings(self) -> None:
         """The settings changed."""
@@ -113,14 +113,14 @@ class SessionContext:
             return self._of_function(block, catalog, params)
         if self.locks.taken_by_statement:
             self.locks.taken_by_statement.clear()
-        noting, lease = self._noting, block.lease
+        tracking, lease = self._tracking, block.lease
         if (
-            self.functions.catalog is not noting
-            or noting.derived is not catalog.derived
+            self.functions.catalog is not tracking
+            or tracking.derived is not catalog.derived
             or lease is None
-            or noting.noted is not lease.noted
+            or tracking.noted is not lease.noted
         ):
-            noting = self.look_into(catalog, block)
+            tracking = self.look_into(catalog, block)
         env.statement_time_us = now = self.services.wall_us() - EPOCH_2000_US
         if block.txn is not None:
             env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
@@ -130,7 +130,7 @@ class SessionContext:
             env.txn_time_us = block.time_us
         else:
             env.txn_time_us = now
-        return self._new(block, noting, params)
+        return self._new(block, tracking, params)
 
     def _of_function(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
         """A statement inside another has that one's time, and tells it what it writes."""
@@ -140,13 +140,13 @@ class SessionContext:
         x.work.watchers = self.env.routines.watchers
         return x
 
-    def _new(self, block: Block, noting: Catalog, params: Sequence[Any]) -> ExecContext:
+    def _new(self, block: Block, tracking: Catalog, params: Sequence[Any]) -> ExecContext:
         view = StatementView(block.txn) if block.reads_committed and block.txn is not None else block.view
         x = ExecContext(
             view,
             params,
             self.env,
-            noting,
+            tracking,
             block.txn,
             self.services.budget,
             block.deferred,

@@ -68,7 +68,7 @@ class Identity:
     @contextmanager
     def acting_as(self, catalog: Catalog | None, role_id: int) -> Iterator[None]:
         """With another current user: the owner of a function, or of a table that is kept in order."""
-        role = (catalog or self._functions.catalog).for_powers(role_id)
+        role = (catalog or self._functions.catalog).role_or_database(role_id)
         outer, self._acting = self._acting, role if isinstance(role, RoleDesc) else plain_role(role_id, "")
         self._tell()
         try:
@@ -80,6 +80,6 @@ class Identity:
     def withhold(self, error: TxndbError) -> None:
         """Take away a detail that shows what the current user may not read."""
         if error.shown is not None:
-            may = self._functions.info.authority(self._functions.catalog.noting(None))
+            may = self._functions.info.authority(self._functions.catalog.tracking(None))
             if not may.may_see(*error.shown):
                 error.detail = ""

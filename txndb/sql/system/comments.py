@@ -99,7 +99,7 @@ def _by_oid(catalog: Catalog, database_id: int) -> dict[int, dict[int, str]]:
     if kept is None:
         noted: set[LookupKey] = set()
         found: dict[int, dict[int, str]] = {}
-        for (classoid, oid, number), text in _comments(catalog.noting(noted), database_id):
+        for (classoid, oid, number), text in _comments(catalog.tracking(noted), database_id):
             if text and not number:
                 found.setdefault(oid, {})[classoid] = text
         kept = catalog.derived[key] = found, noted

@@ -67,7 +67,7 @@ def _relation(context: CatalogContext, oid: int) -> Relation | None:
 def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
     """Schema and name of every relation, index and system relation of the session's database. Whoever looks one up
     notes its oid."""
-    catalog, database_id = context.catalog.noting(None), context.info.database_id
+    catalog, database_id = context.catalog.tracking(None), context.info.database_id
     key = ("pgcatalog relations", database_id)
     found: Any = catalog.derived.get(key)
     if found is None:

@@ -126,7 +126,7 @@ def virtual_table(
         kept: Any = catalog.derived.get(key)
         if kept is None:
             noted: set[LookupKey] = set()
-            view = View(catalog.noting(noted), info, relations)
+            view = View(catalog.tracking(noted), info, relations)
             kept = catalog.derived[key] = (constant() + [pack(row) for row in make(view)], frozenset(noted))
         made, uses = kept
         catalog.note(uses)

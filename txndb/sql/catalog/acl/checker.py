@@ -41,13 +41,15 @@ def denied(found: Owned) -> SqlError:
 
 
 def role_name(catalog: Catalog, role_id: int) -> str:
-    found = catalog.for_powers(role_id)
+    found = catalog.role_or_database(role_id)
     return found.name if isinstance(found, RoleDesc) else f"unknown (OID={role_id})"
 
 
 def as_in(catalog: Catalog, database_id: int, found: T) -> T:
     """The schema `public` with the owner and rights that it has in a database; anything else as it is."""
-    if found.id == PUBLIC_SCHEMA_ID and isinstance(database := catalog.for_powers(database_id), DatabaseDesc):
+    if found.id == PUBLIC_SCHEMA_ID and isinstance(
+        database := catalog.role_or_database(database_id), DatabaseDesc
+    ):
         return replace(found, owner_id=database.public_owner_id, acl=database.public_acl)
     return found
 
@@ -60,7 +62,7 @@ class AclChecker:
         self.database_id = database_id
         self.role_id = role_id
         self.superuser: bool = role_id == ROOT_ROLE_ID or getattr(
-            catalog.for_powers(role_id), "superuser", False
+            catalog.role_or_database(role_id), "superuser", False
         )
 
     def of(self, role_id: int) -> AclChecker:
@@ -70,11 +72,11 @@ class AclChecker:
     # --- roles
 
     def _reached(self, *, inheriting: bool) -> dict[int, RoleDesc]:
-        owner_id = getattr(self.catalog.for_powers(self.database_id), "owner_id", None)
+        owner_id = getattr(self.catalog.role_or_database(self.database_id), "owner_id", None)
         found: dict[int, RoleDesc] = {}
         queue = [self.role_id]
         for role_id in queue:
-            role = self.catalog.for_powers(role_id)
+            role = self.catalog.role_or_database(role_id)
             if isinstance(role, RoleDesc) and role_id not in found:
                 found[role_id] = role
                 if role.inherit or not inheriting:
@@ -172,5 +174,5 @@ class AclChecker:
         """Whether row-level security restricts it there."""
         if not table.row_security or self.superuser:
             return False
-        bypasses = getattr(self.catalog.for_powers(self.role_id), "bypassrls", False)
+        bypasses = getattr(self.catalog.role_or_database(self.role_id), "bypassrls", False)
         return not bypasses and (table.forces_row_security or not self.owns(table))

@@ -68,7 +68,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
     try:
         used.write_txn("COPY FROM")
         info = session.context.info
-        catalog = await used.noting_catalog()
+        catalog = await used.tracking_catalog()
         view = catalog.relation(info.database_id, node.table.name, schema_id_of(catalog, info, node.table))
         table = (
             view_as_table(view)
@@ -288,7 +288,7 @@ async def _copy_to(session: Session, node: ast.Copy, block: Block | None) -> Res
             ast.Target(expr=ast.Star()),
         )
         with reading(session.services, block) as used:
-            found_table = maybe_table(await used.noting_catalog(), session.context.info, node.table)
+            found_table = maybe_table(await used.tracking_catalog(), session.context.info, node.table)
         if found_table is not None and found_table.strategy:
             message = f'cannot copy from partitioned table "{found_table.name}"'
             raise sql_error("42809", message, hint="Use COPY (SELECT ...) TO.")

@@ -34,7 +34,7 @@ class Target:
     """A table whose rows are locked, and where their keys are in a row."""
 
     def __init__(self, catalog: Catalog, target: LockTarget, slots: Sequence[int]) -> None:
-        self.catalog = catalog.noting(None)
+        self.catalog = catalog.tracking(None)
         self.table, self.lock, self.nowait = target.table, target.lock, target.nowait
         self.slots = slots
 

@@ -75,7 +75,7 @@ class ScanLocking:
     def __init__(self, catalog: Catalog, scan: IndexScan) -> None:
         self.table = scan.table
         self.policy = scan.wait_policy
-        self.ties = referenced_ties(catalog.noting(None), scan.table) if scan.lock is Lock.UPDATE else None
+        self.ties = referenced_ties(catalog.tracking(None), scan.table) if scan.lock is Lock.UPDATE else None
 
     @property
     def is_needed(self) -> bool:

@@ -362,17 +362,17 @@ class VirtualScan(Operator):
         if value is not None:
             x.catalog.note((value if self.by_oid else (info.database_id, PUBLIC_SCHEMA_ID, value),))
         if self.fetch is not None:
-            return await self.fetch(x.catalog.noting(None))
+            return await self.fetch(x.catalog.tracking(None))
         if self.of_cluster:
             info.survey = await info.sessions.survey()
         if self.of_sequences:
-            sequences = list(x.catalog.noting(None).sequences(info.database_id))
+            sequences = list(x.catalog.tracking(None).sequences(info.database_id))
             counters = await x.env.session.sequences.cache.read(sequences)  # type: ignore[attr-defined]
             info.last_values = {
                 s.id: c.last_value for s, c in zip(sequences, counters, strict=True) if c.is_called
             }
         # What else they are made of was noted for the plan.
-        return [tuple(r) for r in self.rows(x.catalog.noting(None), info)]
+        return [tuple(r) for r in self.rows(x.catalog.tracking(None), info)]
 
 
 class LookupJoin(Operator):

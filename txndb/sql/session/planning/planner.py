@@ -181,7 +181,7 @@ class Planner:
 
     async def described(self, source: Source, block: Block) -> Plan:
         """A plan that is not to be run: a statement may be prepared before the role is set that runs it."""
-        catalog = await block.noting_catalog()
+        catalog = await block.tracking_catalog()
         return (await interruptible(partial(self._plan, catalog, source, block, to_run=False)))[0]
 
     def _plan(
@@ -190,9 +190,9 @@ class Planner:
         """The plan, and what was looked up for it."""
         context = self._context
         uses: set[LookupKey] = set()
-        self._functions.catalog = noting = catalog.noting(uses)
+        self._functions.catalog = tracking = catalog.tracking(uses)
         statement = BindContext(
-            noting, context.info, self._services.virtual, list(source.param_types), context.env
+            tracking, context.info, self._services.virtual, list(source.param_types), context.env
         )
         statement.absent_params = source.absent_params
         statement.all_typed = source.client_params
@@ -202,7 +202,7 @@ class Planner:
             alone = {column for scan in scans_of_one(plan.root) for column in scan.layout}
             for relation, columns in statement.system_scans:
                 if alone.isdisjoint(columns):
-                    relation.rows(noting, context.info)  # notes what they are made of; the rows are kept
+                    relation.rows(tracking, context.info)  # notes what they are made of; the rows are kept
             return plan, frozenset(uses)
         except TxndbError:
             block.use(
