@@ -49,7 +49,7 @@ def test_a_change_touches_every_way_to_what_it_changes() -> None:
     renamed = msgspec.structs.replace(t, name="u")
     assert write_set(before, _read_anew(before)) == frozenset()
     ways = {100, 101, (*HERE, "t"), (*HERE, "t_pkey"), LIST}
-    edges = {members_of(*HERE), dependents_of(DEFAULTDB_ID), dependents_of(t.owner_id)}
+    edges = {members_of(*HERE), dependents_of(t.owner_id)}
     assert write_set(before, before.with_changes([], [100])) == ways | edges
     assert write_set(before.with_changes([], [100]), before) == ways | edges
     assert write_set(before, before.with_changes([renamed], [])) == ways | {(*HERE, "u")}
