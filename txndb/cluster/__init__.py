@@ -1,1 +1,1 @@
-"""The node: replicas, routing, transactions and sessions composed, driven by a body."""
+"""The node: replicas, routing, transactions and sessions, composed on top of an injected `Environment`."""

@@ -1,6 +1,6 @@
-"""Questions about sessions and locks between nodes (`txndb.sql.session.registry.Peers`).
+"""Collects sessions and locks from all nodes (`txndb.sql.session.registry.Peers`).
 
-A node that does not answer is left out, with its sessions and the locks of the ranges it leads.
+A node that does not answer is left out, with its sessions and the locks of the ranges that it leads.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ T = TypeVar("T")
 METHOD: Final = "sessions"
 CALL_TIMEOUT_US: Final = 2_000_000
 LOCKS_SEEN: Final = 256
-"""Of a transaction in a range, to tell in which tables it has any."""
+"""How many of a transaction's locks in one range are examined to find the tables that it has locked."""
 
 
 class Question(msgspec.Struct, frozen=True):
-    """For a survey, or with `process_id` a signal. Addresses change hands: it says whom it is for."""
+    """A request for a node's activity or, with `process_id`, a signal. It names its target, as addresses get reused."""
 
     cluster_id: bytes
     to: int
@@ -41,7 +41,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class ActivityCollector:
-    """One node's."""
+    """Lists and signals the sessions of other nodes, and answers their requests."""
 
     def __init__(self, node: NodeRole, sessions: Sessions) -> None:
         self._node = node
@@ -49,7 +49,7 @@ class ActivityCollector:
         sessions.peers = self
 
     async def survey(self) -> ClusterActivity:
-        """Of all nodes."""
+        """Return the sessions and locks of all nodes."""
         parts = await self._ask_all(ClusterActivity)
         whole = self._own()
         for part in parts:
@@ -58,7 +58,7 @@ class ActivityCollector:
         return whole
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
-        """Signal a session of another node; whether there is one."""
+        """Signal a session of another node, and return whether it exists."""
         return any(await self._ask_all(bool, process_id, terminate))
 
     async def _ask_all(
@@ -78,7 +78,7 @@ class ActivityCollector:
         return [one for one in await gather([ask(peer) for peer in peers]) if one is not None]
 
     def on_call(self, payload: bytes) -> bytes:
-        """Another node's question."""
+        """Answer another node's request."""
         question = msgspec.msgpack.decode(payload, type=Question)
         if (question.cluster_id, question.to) != (self._node.identity.cluster_id, self._node.node):
             raise UnavailableError("another node is here now")

@@ -1,7 +1,7 @@
-"""Sends reads of the past to the nearest replica, and to the leaseholder if that cannot answer (G15).
+"""Follower reads: sends historical reads to the nearest replica, and to the leaseholder if that cannot answer (G15).
 
-A range closes timestamps while it is written, and for a while after a gateway has said that it reads its past. So the
-first such read of a range that sleeps goes to its leaseholder and wakes it; the following ones stay near.
+A range closes timestamps while it is written, and for a while after a gateway has reported historical reads. So the
+first such read of a quiescent range goes to its leaseholder and wakes it, and later ones are served nearby.
 """
 
 from __future__ import annotations
@@ -20,15 +20,16 @@ from txndb.txn.routing import raise_refused
 from txndb.versions import Since
 
 PAST_US: Final = 2_000_000
-"""What is younger is hardly closed anywhere."""
+"""A more recent timestamp is unlikely to be closed on any replica."""
 REMIND_US: Final = 3_000_000
-"""So often the leaseholder is told while the past is read: it may be another one by now."""
+"""How often the leaseholder is reminded to close timestamps during historical reads: the lease may have moved."""
 LAG_US: Final = 4_000_000
-"""Of `follower_read_timestamp()`, beside clock error: closing once a second, and an election or two."""
+"""The lag of `follower_read_timestamp()` beyond the clock error. It allows for closing once a second, and an election
+or two."""
 
 
 class NearbyReads:
-    """One gateway's."""
+    """Routes the follower reads of one gateway."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
@@ -38,7 +39,7 @@ class NearbyReads:
     async def send(
         self, key: bytes, request: api.SnapshotGet | api.SnapshotScan, deadline_us: int
     ) -> api.Response:
-        """As `Sender.send`."""
+        """Send a read like `Sender.send`, but try the nearest replica first."""
         node = self._node
         here = await node.sender.route(key, deadline_us)
         is_past = request.at < node.clock.earliest() - make_timestamp(PAST_US)
@@ -56,7 +57,7 @@ class NearbyReads:
         return await node.sender.send(key, request, deadline_us)
 
     def follower_timestamp(self) -> Timestamp:
-        """One that every replica in touch with its leader has closed."""
+        """Return a timestamp that every replica in contact with its leader has closed."""
         clock = self._node.clock
         return Timestamp(clock.earliest() - make_timestamp(LAG_US + 2 * clock.error_bound_us))
 
@@ -76,7 +77,7 @@ class NearbyReads:
         return at
 
     def _nearest(self, here: RangeDescriptor) -> NodeId | None:
-        """Among equals, each gateway has its own."""
+        """Return the node of the nearest replica. Each gateway breaks ties differently."""
         node = self._node
         mine = {f"{key}={value}" for key, value in node.options.locality.items()}
         holders = [

@@ -1,7 +1,7 @@
 """Whether this node can serve, and what is wrong with the cluster as seen from here.
 
-A member is away when it has not answered for some seconds: a stopped process keeps its connections. Ranges are judged
-by where their replicas are, so that none is woken. Each trouble is logged when it begins, changes and ends.
+A member counts as away when it has not answered for some seconds: a stopped process keeps its connections. Ranges are
+judged by where their replicas are, so that none is woken. Each problem is logged when it begins, changes and ends.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def _named(ranges: Sequence[RangeDescriptor]) -> str:
 
 
 class Health:
-    """One node's. `heard_us`: when each member has answered last."""
+    """Monitors the cluster from one node. `heard_us` says when each member last answered."""
 
     def __init__(self, node: NodeRole, heard_us: Mapping[NodeId, int]) -> None:
         self._node = node
@@ -45,7 +45,7 @@ class Health:
         self._elections = self._lost = 0
 
     def present(self) -> set[NodeId]:
-        """The members that are not away."""
+        """Return the members that are not away."""
         node, now_us = self._node, self._node.body.time.monotonic_us()
         self._connected_us = {peer: self._connected_us.get(peer, now_us) for peer in node.live_peers}
         last = {
@@ -54,7 +54,7 @@ class Health:
         return {node.node, *(peer for peer, at_us in last.items() if now_us - at_us < SILENCE_US)}
 
     def ranges(self) -> tuple[list[RangeDescriptor], list[RangeDescriptor]]:
-        """Those without a quorum, and all that are short of replicas."""
+        """Return the ranges without a quorum, and all under-replicated ranges."""
         present, policy, members = self.present(), self._node.policy, len(self._node.all_members())
         stopped, short = [], []
         judged: dict[object, tuple[bool, int]] = {}
@@ -71,7 +71,8 @@ class Health:
         return stopped, short
 
     def why_not_serving(self) -> str:
-        """Empty if it can. A table's range without a quorum is no reason: no other node would do better."""
+        """Return why this node cannot serve, or "". A table range without a quorum does not count, because no other
+        node would do better."""
         if any(one.start < TABLES for one in self.ranges()[0]):
             return "the catalogue's range has no quorum"
         if not self._node.clock.within_bound():
@@ -79,7 +80,7 @@ class Health:
         return "" if self._node.store.has_room else "the disk is full"
 
     async def watch(self) -> None:
-        """For as long as the node runs."""
+        """Log changes of the cluster's health for as long as the node runs."""
         slumber, present = ScanBackoff(), set[NodeId]()
         while True:
             await asyncio.sleep(LOOK_S)
@@ -91,7 +92,7 @@ class Health:
                 if self.troubles.get(name) != before.get(name):
                     self._node.body.event(self.troubles.get(name, over))
             if "replicas" in self.troubles and not self._node.store.slots:
-                self._node.sender.client.ask_descriptors()  # what a node without replicas knows may be old
+                self._node.sender.client.ask_descriptors()  # the cache of a node without replicas may be stale
             self._tell_of_leases()
 
     def _troubles(self) -> dict[str, str]:

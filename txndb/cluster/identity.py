@@ -1,4 +1,4 @@
-"""Who a store belongs to: cluster, node, incarnation and the members it last knew, kept in the engine itself."""
+"""A store's identity (cluster, node, incarnation) and the members it last knew, both stored in its engine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MEMBERS_KEY = store_key(b"members")
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True):
-    """Written once per start, synced before anything is sent (`incarnation` names the process)."""
+    """The identity of a store. Each start syncs it before it sends anything, and `incarnation` names the process."""
 
     store_id: bytes
     cluster_id: bytes
@@ -27,34 +27,34 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
     error_bound_us: int
     latest_bound_us: int
     off_host: bool | None = None
-    """Whether members do without a shared clock (`left_host`); None where it was written before this was kept."""
+    """Whether members have stopped sharing a clock (`left_host`). None in identities written before this field."""
     settled_us: int | None = None
-    """`settled_bound_us`; None where it was written before this was kept."""
+    """The value of `settled_bound_us`. None in identities written before this field."""
     host_id: str | None = None
-    """The host whose clock it last read as a trusted one (`txndb.cluster.members.host_clock`); None: not known."""
+    """The host whose clock the node last trusted (`txndb.cluster.members.host_clock`), or None if unknown."""
     joining: bool = False
-    """It has its id, but no member may have admitted it yet."""
+    """The node has its id, but may not have been admitted yet."""
     promised_version: int = 1
-    """Programs that do not speak this version cannot have the store any more (`txndb.cluster.members.version`)."""
+    """Binaries older than this version can no longer open the store (`txndb.cluster.members.version`)."""
     version: int = 1
-    """The cluster's version, as far as this member uses it."""
+    """The cluster version that this member uses."""
 
     @property
     def left_host(self) -> bool:
-        """Whether this node's clock must be taken for one of its own: only then `auto` has needed an E."""
+        """Whether this node must assume that it has a clock of its own. Only then does `auto` need an E."""
         return self.error_bound_us > 0 if self.off_host is None else self.off_host
 
     @property
     def settled_bound_us(self) -> int:
-        """An E that every member is known to use on both sides, having left its host; 0: none is known."""
+        """An E that every member is known to use on both sides without a shared clock, or 0 if none is known."""
         if self.settled_us is None:
             return self.latest_bound_us if self.left_host else 0
         return self.settled_us
 
 
 class NewerIdentity(msgspec.Struct, frozen=True, array_like=True):
-    """How an identity is kept once it has promised a version beyond the first: a program of the first, which knows
-    nothing of versions, cannot read it, and does not start."""
+    """The stored form of an identity that has promised a version above 1. A binary of version 1 knows nothing of
+    versions, but cannot decode this, and so does not start."""
 
     needs: str
     version: int
@@ -68,8 +68,7 @@ _decode_members = msgspec.msgpack.Decoder(list[Member]).decode
 
 
 def load_identity(engine: Engine, spoken: int = BINARY_VERSION) -> Identity | None:
-    """The store's identity; None for a new store. Raises `StoreError` where it has promised a version that is not
-    spoken."""
+    """Return the store's identity, or None for a new store. Raises `StoreError` if this binary is too old for it."""
     value = engine.get(IDENTITY_KEY)
     if value is None:
         return None
@@ -88,7 +87,7 @@ def load_identity(engine: Engine, spoken: int = BINARY_VERSION) -> Identity | No
 
 
 def save_identity(engine: Engine, identity: Identity, birth: WriteBatch | None = None) -> None:
-    """Write the identity, in one batch with what is born with it (the caller syncs)."""
+    """Write the identity, atomically with the store's initial data if that is given. The caller syncs."""
     batch = birth if birth is not None else WriteBatch()
     value = _encode(identity)
     if identity.promised_version > 1:
@@ -105,7 +104,7 @@ def load_members(engine: Engine) -> list[Member]:
 
 
 def members_batch(members: list[Member]) -> WriteBatch:
-    """What remembers the members, so that a restart finds its peers."""
+    """Return a batch that stores the members, so that a restart finds its peers."""
     batch = WriteBatch()
     batch.put(MEMBERS_KEY, _encode(members))
     return batch

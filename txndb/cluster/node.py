@@ -1,12 +1,12 @@
-"""A node: store, routing, transactions and SQL composed over what a body gives.
+"""A node: store, routing, transactions and SQL, composed on top of an `Environment`.
 
-Life: `open` recovers (engine, log, rules P3–P6), `start` bootstraps or joins and returns when the node serves, `drain`
-hands its leases over, `close` lets everything go. Between, it is a `Receiver`: frames, calls and snapshots arrive here
-and are passed to the part they are for.
+`open` recovers (engine, log, rules P3–P6), `start` bootstraps or joins and returns when the node serves, `drain`
+transfers its leases, and `close` releases everything. In between it is a `Receiver`: frames, calls and snapshots arrive
+here and are dispatched to its components.
 
 Invariants:
-1. The incarnation is raised and synced before anything is sent: no two processes speak with one (rules K5, M7).
-2. A task of the node is owned by it: an error in one is fatal, or was foreseen; none is lost (`spawn`).
+1. The incarnation is raised and synced before anything is sent, so no two processes share one (rules K5, M7).
+2. The node owns its tasks: an error in one is either expected or fatal, and none is lost (`spawn`).
 
 It decides nothing itself: ranges decide in `txndb.ranges`, transactions in `txndb.txn`, background work in
 `txndb.cluster.housekeeping.background`.
@@ -83,7 +83,7 @@ from txndb.txn.routing import RangeCache, Sender
 from txndb.txn.tracing import CALL
 
 _STATE_IS_WRONG = (InternalError, StoreError, CorruptionError)
-"""Of this process: nothing may follow them (rule P1). A refusal, or a full disk, is none."""
+"""Errors that are fatal when they arise in this process (rule P1). A refusal or a full disk is not among them."""
 
 
 class Node:
@@ -113,7 +113,7 @@ class Node:
         self.placement = Placement(self, self._on_policy)
         self._refused = self.placement.keeper.refused()
         self.retired = asyncio.Event()
-        """Set when the node is decommissioned: whoever runs it stops it, gracefully."""
+        """Set when the node is decommissioned. The code that runs the node then stops it gracefully."""
         self.nearby = NearbyReads(self)
         self.sql = SqlNode(self, self.placement, self.nearby)
         self.compile_program: ProgramCompiler = self.sql.compile_program
@@ -126,26 +126,26 @@ class Node:
         self._closed = False
         self._draining = False
         self.address = ""
-        """Where peers reach it."""
+        """The address at which peers reach the node."""
         self.locality = ",".join(f"{key}={value}" for key, value in options.locality.items())
 
     @property
     def store(self) -> Store:
-        """The replicas; there once the node has an identity."""
+        """The replicas. They exist once the node has an identity."""
         if self._store is None:
             raise UnavailableError("the node has not started yet")
         return self._store
 
     @property
     def policy(self) -> Policy:
-        """What operators have decided, as far as known here."""
+        """The cluster's policy, as far as this node knows it."""
         return self.placement.keeper.policy
 
     # -- life ----------------------------------------------------------------------------------------------
 
     @classmethod
     async def open(cls, body: Environment, options: NodeOptions | None = None) -> Node:
-        """Recover a node from what its body holds; it serves only after `start`.
+        """Recover a node from its disk; it serves only after `start`.
 
         Raises `CorruptionError` or `StoreError` when what is on disk cannot be served.
         """
@@ -164,9 +164,9 @@ class Node:
     async def _take_identity(
         self, identity: Identity, *, fresh: bool, birth: WriteBatch | None = None
     ) -> None:
-        """Become who the store says, under a new incarnation, synced (invariant 1).
+        """Assume the store's identity under a new incarnation, and sync it (invariant 1).
 
-        A fresh store gets its log first: whatever a crash leaves is then either nothing or all of it.
+        A new store gets its log first, so that a crash leaves either nothing or a complete store.
         """
         body = self.body
         raft = self.options.raft
@@ -191,7 +191,7 @@ class Node:
         self.clock.latest_bound_us = identity.latest_bound_us
         self.clock.placed = fresh and not identity.joining
         if identity.left_host:
-            body.time.leave_host()  # a source begins each process sharing the host's clock
+            body.time.leave_host()  # in a new process, a time source starts out sharing the host's clock
         self._store = Store(
             body,
             self,
@@ -207,7 +207,7 @@ class Node:
             await self._reconcile()
 
     async def _reconcile(self) -> None:
-        """Log and engine may be one step apart (rules P3–P5)."""
+        """Reconcile the log and the engine, which may be one step apart (rules P3–P5)."""
         reconcile_store(self.engine, self.store.log)
         await self.body.engine_io.run(self.engine.sync)
         await self.store.flush()
@@ -262,14 +262,14 @@ class Node:
         return bytes(self.body.rand.randrange(256) for _ in range(count))
 
     async def _bootstrap(self) -> None:
-        """Give birth to a cluster: node 1, and range 1 over the whole key space."""
-        # A source that tells an error is no clock to be shared, and its error grows: E must be able to follow.
+        """Create a cluster: node 1, and range 1 over the whole key space."""
+        # A time source that reports an error is not a shared clock. Its error grows, so E must be able to follow.
         own_clock = self.body.time.error_us() > 0
         bound_us = max(self.options.error_bound_us, self.body.time.error_us(off_host=own_clock))
         if bound_us > BOUND_MAX_US:
             raise StoreError("the node's clock cannot be bounded", hint="See --clock.")
         ids = (self._random_bytes(16), self._random_bytes(16), NodeId(1))
-        spoken = self.version.spoken  # nobody older is here
+        spoken = self.version.spoken  # no older member exists
         identity = Identity(
             *ids,
             0,
@@ -290,7 +290,7 @@ class Node:
         self.store.load()
 
     async def _become_somebody(self, addresses: list[str]) -> None:
-        """Get a node id from a member, and make it this store's; nobody counts on the node yet."""
+        """Get a node id from a member and store it. The node is not a member yet."""
         response = await joining.ask_to_join(self, addresses, id_only=True)
         identity = Identity(
             self._random_bytes(16),
@@ -309,8 +309,8 @@ class Node:
         await self._take_identity(identity, fresh=True, birth=members_batch(response.members))
 
     async def _until_serving(self) -> None:
-        """Wait until range 1 answers: the node can find and serve everything from then on. And until its clock can be
-        trusted: a machine's may be synchronised some time after its start."""
+        """Wait until range 1 answers, after which the node can find and serve everything, and until its clock can be
+        trusted, which may be synchronized only some time after the machine's start."""
         key, answer = b"\x08", None
         while not isinstance(answer, api.Description):  # any other answer has corrected the route
             if self.retired.is_set():
@@ -321,8 +321,7 @@ class Node:
             await asyncio.sleep(JOIN_PAUSE_S)
 
     async def drain(self) -> None:
-        """Give the catalogue lease up and hand every range's to another live replica (a graceful stop); bounded, best
-        effort."""
+        """For a graceful stop, release the catalog lease and transfer all range leases. Best effort, with a timeout."""
         self._draining = self.placement.roster.stopping = True
         self.placement.on_news()
         await self.sql.leases.give_up()
@@ -359,7 +358,7 @@ class Node:
             await asyncio.gather(*ending, return_exceptions=True)
             for task in (
                 ending
-            ):  # not by their callbacks: where all have ended already, nothing else has run meanwhile
+            ):  # not left to the callbacks, which have not run if all tasks had already ended
                 self._tasks.pop(task, None)
         if self._store is not None:
             self._store.close()
@@ -368,8 +367,8 @@ class Node:
         self.engine.close()
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        """Run a coroutine as a task of this node; an error it does not handle ends the node. The end of the node ends
-        it, also where it would begin only then: whoever asks for an outcome would keep the node for a minute."""
+        """Run a coroutine as a task of this node. An unhandled error ends the node. Closing the node cancels the task,
+        even one spawned after that: a task that asks for an outcome would delay the shutdown by a minute."""
         task = asyncio.get_running_loop().create_task(work, name=name)
         if self._closed:
             task.cancel()
@@ -396,7 +395,7 @@ class Node:
         return Transaction(self, age)
 
     def snapshot(self, at: Timestamp | None = None) -> Snapshot:
-        """A lock-free view. One of a given time is read from the nearest replicas that can answer."""
+        """Return a lock-free view. A view at a given time reads from the nearest replicas that can answer."""
         return SnapshotReads(self, at, None if at is None else self.nearby.send)
 
     @property
@@ -416,7 +415,7 @@ class Node:
         self.transactions.pop(txn.attempt, None)
 
     def finishing(self) -> list[asyncio.Task[Any]]:
-        """What frees the locks of attempts that have ended here."""
+        """Return the tasks that release the locks of attempts that have ended on this node."""
         return [txn.finishing for txn in self.transactions.values() if txn.finishing is not None]
 
     def call_local(
@@ -440,7 +439,7 @@ class Node:
                 recorder.end(span)
 
     def ask_descriptors(self) -> None:
-        """Ask every member within reach."""
+        """Ask every connected member for its range descriptors."""
         for descriptor in self.store.descriptors():
             self.cache.insert(descriptor)
         for peer in self.live_peers:
@@ -465,14 +464,14 @@ class Node:
     def on_serving(self, replica: Replica) -> None:
         if replica.state is not None:
             self.cache.insert(replica.state.descriptor, replica.replica_id)
-            self.upkeep.index.publish(replica.state.descriptor)  # the leader before may not have come to it
+            self.upkeep.index.publish(replica.state.descriptor)  # the previous leader may not have done it
 
     def on_descriptor(self, descriptor: RangeDescriptor) -> None:
         self.cache.insert(descriptor)
         self.placement.on_news()
         slot = self.store.slots.get(descriptor.range_id)
         holder = slot.replica.leaseholder if slot is not None else None
-        # A freeze moves nothing, and writing it down would lock range 1, which may be the left half of this merge.
+        # A freeze changes no route, and publishing it would lock range 1, which may be the left half of this merge.
         if holder is not None and holder.state.freeze is None:
             self.upkeep.index.publish(descriptor)
 
@@ -515,7 +514,7 @@ class Node:
 
     def on_members(self, members: list[Member]) -> None:
         for member in members:
-            # Who is still joining speaks to nobody: it would be taken for a member, and counted on.
+            # A node that is still joining connects to no peer, which would take it for a member and count on it.
             if self._admitted and member.node not in (self.node, *self._refused) and member.address:
                 self.body.transport.set_address(member.node, member.address)
         self.engine.write(members_batch(self.membership.snapshot()))
@@ -527,7 +526,7 @@ class Node:
     # -- what arrives (`Receiver`) -------------------------------------------------------------------------
 
     def on_message(self, sender: NodeId, payload: bytes) -> None:
-        """One frame from a peer."""
+        """Dispatch one frame from a peer."""
         if self._closed or sender in self._refused:
             return
         try:
@@ -566,7 +565,7 @@ class Node:
     def _on_members(self, sender: NodeId, item: Members) -> None:
         self.introduced[sender] = None
         self.membership.merge(item.members)
-        host_clock.on_reached(self)  # also where nothing is new: the sender may have begun to serve
+        host_clock.on_reached(self)  # even if nothing is new: the sender may have begun to serve
 
     def _on_descriptors(self, sender: NodeId, item: Descriptors) -> None:
         for descriptor in item.descriptors:
@@ -612,8 +611,7 @@ class Node:
         self.placement.sender.on_peer_down(peer)
 
     async def on_call(self, method: str, payload: bytes) -> bytes:
-        """A unary call: join, admin, debug. Raises `ProtocolError` for an unknown method, and for bytes that are no
-        message of it."""
+        """Answer a unary call: join, admin, debug. Raises `ProtocolError` for an unknown method or a bad payload."""
         if self._closed:
             raise UnavailableError("the node is stopping")
         try:
@@ -624,7 +622,7 @@ class Node:
     async def _answer(self, method: str, payload: bytes) -> bytes:
         if method == "join":
             answer = await self.membership.admit(self, self.clock_bound, payload)
-            # A power loss would else leave a member that raises E past the one it admitted (T1).
+            # Otherwise, after a power loss, this member could raise E without the node that it admitted (T1).
             await self.store.sync()
             return answer
         if method == "clock-bound":
@@ -663,7 +661,7 @@ class Node:
         raise ProtocolError(f"unknown method {method!r}")
 
     async def on_snapshot(self, sender: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
-        """A snapshot stream from a peer."""
+        """Receive a snapshot stream from a peer."""
         if sender in self._refused:
             raise UnavailableError(f"node {sender} is decommissioned")
         return await self.placement.receiver.receive(header, chunks)
@@ -671,7 +669,7 @@ class Node:
     # -- sessions, and what people and tests ask -----------------------------------------------------------
 
     async def new_session(self, user: str, database: str, options: dict[str, str] | None = None) -> Any:
-        """A SQL session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
+        """Open a SQL session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
         return await self.sql.new_session(user, database, options or {})
 
     def metrics(self) -> dict[str, float]:
@@ -696,7 +694,7 @@ class Node:
         }
 
     def status(self) -> dict[str, Any]:
-        """The node's state for people."""
+        """Describe the node's state for operators."""
         ranges = [self._range_status(slot.replica) for slot in self.store.slots.values()]
         return {
             "node": self.node,
@@ -729,7 +727,7 @@ class Node:
         return self.upkeep.digests()
 
     def pending(self) -> list[str]:
-        """Locks, transactions and waiters still held, and a doubt that keeps the node from serving; empty at rest."""
+        """List the locks, transactions and waiters still held, and any reason not to serve. Empty on an idle node."""
         found = [f"transaction {attempt.hex()}" for attempt in self.transactions]
         if not self.clock.within_bound():
             found.append("a doubt of its clock (T1)")

@@ -1,12 +1,12 @@
 """NOTIFY between nodes: what a session sends here reaches the listeners of every other node, once and in order.
 
 Each node numbers what it sends to all. It repeats its last number every second and on a new connection. A node that
-finds a gap asks for what it lacks.
+finds a gap asks for the missing messages.
 
 Invariants:
 1. A node delivers what another one sent in the order of its numbers, each once.
-2. Something is lost only to a node that could not be reached while `KEPT_MAX` messages or `KEPT_BYTES` followed it, to
-   one that reaches this node for the first time, and when this node ends before it has reached the other.
+2. A message is lost only to a node that could not be reached while `RETAINED_MAX` messages or `RETAINED_BYTES` followed
+   it, to one that reaches this node for the first time, and when this node ends before it has reached the other.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from txndb.versions import Since
 KEPT_MAX: Final = 10_000
 KEPT_BYTES: Final = 16 * 1024 * 1024
 MESSAGE_TEXTS: Final = 100
-"""In one message: it may be 800 KB."""
+"""The most notifications in one message, which may then take 800 KB."""
 
 
 class Notifier:
-    """One node's."""
+    """Sends this node's notifications to its peers, and delivers theirs."""
 
     def __init__(self, node: NodeRole, notifications: Notifications) -> None:
         self._node = node
@@ -39,9 +39,9 @@ class Notifier:
         self._kept: deque[Notified] = deque()
         self._kept_bytes = 0
         self._heard: dict[NodeId, tuple[int, int]] = {}
-        """Of each sender: its incarnation, and the number up to which all was delivered."""
+        """For each sender: its incarnation, and the number up to which everything was delivered."""
         self._asked: dict[NodeId, int] = {}
-        """The number from which on each was asked to repeat, until it does or some time has passed."""
+        """For each sender: the number from which it was asked to resend, until it does or some time has passed."""
 
     def _send(self, database_id: int, sent: list[Notification]) -> None:
         if self._node.identity.version < Since.NOTIFY:
@@ -63,25 +63,25 @@ class Notifier:
             self._kept_bytes -= _size(self._kept.popleft())
 
     def on_time(self) -> None:
-        """About once a second: a message may be lost though its connection lasts, the last one too."""
+        """Repeat the last number, about once a second: any message may be lost, even on a working connection."""
         self._asked.clear()
         if self._number:
             for peer in self._node.live_peers:
                 self._node.send(peer, Notified(self._node.incarnation, self._number))
 
     def on_peer_up(self, peer: NodeId) -> None:
-        """A connection came up: the peer may have missed the last ones."""
+        """Send the last number to a peer that has connected, since it may have missed messages."""
         self._asked.pop(peer, None)
         if self._node.identity.version >= Since.NOTIFY:
             self._node.send(peer, Notified(self._node.incarnation, self._number))
 
     def on_notified(self, sender: NodeId, item: Notified) -> None:
-        """Another node's sessions sent something."""
+        """Deliver another node's notifications, or ask for missing ones first."""
         incarnation, last = self._heard.get(sender, (0, 0))
         if item.incarnation < incarnation:
             return
         if item.incarnation > incarnation:
-            # A sender that has restarted began after this node did. Any other may have sent its past before that.
+            # A restarted sender began after this node did. Any other sender may have sent messages before that.
             last = 0 if incarnation else item.number - bool(item.texts)
             self._heard[sender] = item.incarnation, last
             self._asked.pop(sender, None)
@@ -97,7 +97,7 @@ class Notifier:
         self._notifications.deliver(item.database_id, [Notification(*text) for text in item.texts])
 
     def on_again(self, sender: NodeId, item: NotifyAgain) -> None:
-        """Another node lacks some."""
+        """Resend the messages that another node has missed."""
         if item.incarnation != self._node.incarnation:
             return
         for kept in self._kept:

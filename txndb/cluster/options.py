@@ -1,4 +1,4 @@
-"""A node's settings, as the body gives them and its parts read them."""
+"""A node's settings."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from txndb.versions import BINARY_VERSION
 
 
 class RaftOptions(msgspec.Struct, frozen=True):
-    """Sizes and times of Raft and its log, small in the simulator: what happens rarely in a long life is then met in a
-    short one. Each is described with its default in `txndb.limits`. The election times and the heartbeat must be the
-    same on every node of a cluster (rule L3)."""
+    """Sizes and times of Raft and its log. The simulator makes them small, so that rare events occur in short runs.
+    Each is described with its default in `txndb.limits`. The election times and the heartbeat must be the same on every
+    node of a cluster (rule L3)."""
 
     compact_every_us: int = LOG_COMPACT_EVERY_US
     truncate_entries_min: int = LOG_TRUNCATE_ENTRIES_MIN
@@ -51,15 +51,15 @@ class NodeOptions(msgspec.Struct, frozen=True):
     host_id: str = ""
     error_bound_us: int = 0
     speaks: int = BINARY_VERSION
-    """The newest cluster version to understand: less than the program does only to stand for an older one."""
+    """The newest cluster version that the node supports. It is lowered only to imitate an older binary."""
     gc_every_us: int = GC_EVERY_US
     outcome_ttl_us: int = OUTCOME_TTL_US
     catalog_lease_us: int = CATALOG_LEASE_US
     raft: RaftOptions = RaftOptions()
     limits: NodeLimits = NodeLimits()
     settings: dict[str, str] = {}
-    """What session parameters are here where the client does not say."""
+    """This node's defaults for session parameters."""
     new_replica: Callable[..., Replica] = Replica
-    """What makes a replica; the simulator's ones are watched."""
+    """The factory of replicas. The simulator substitutes instrumented ones."""
     policy: Policy = Policy()
-    """What holds until an operator has decided anything."""
+    """The policy that applies until an operator changes it."""

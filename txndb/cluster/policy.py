@@ -1,4 +1,4 @@
-"""What operators have decided for the whole cluster: settings, zones of tables, and which members are leaving.
+"""The cluster's policy, which operators set: settings, zones of tables, and which members are leaving.
 
 It is one value, in one row (`txndb.cluster.placement.keeper`). Since cluster version 3.
 """
@@ -14,16 +14,16 @@ from txndb.ids import NodeId
 from txndb.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
 
 Demands = tuple[str, ...]
-"""Each `+key=value` or `-key=value`: what a node's locality must and must not have."""
+"""Locality constraints, each `+key=value` (required) or `-key=value` (prohibited)."""
 
 
 def meets(locality: tuple[str, ...], demands: Demands) -> bool:
-    """Whether a node there is as demanded."""
+    """Return whether a locality satisfies all constraints."""
     return all((demand[1:] in locality) == (demand[0] == "+") for demand in demands)
 
 
 class Settings(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Named as SQL names them. Times are microseconds, rates are per second; 0 turns a thing off."""
+    """The cluster settings, named as in SQL. Times are microseconds, rates are per second, and 0 disables."""
 
     node_dead_after: int = 300_000_000
     snapshot_rate: int = 32 * 1024 * 1024
@@ -34,42 +34,42 @@ class Settings(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Zone(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How some ranges are replicated. Named as SQL names them."""
+    """A zone configuration: how some ranges are replicated. The fields are named as in SQL."""
 
     num_replicas: int = REPLICATION_FACTOR
     constraints: tuple[tuple[Demands, int], ...] = ()
-    """With how many replicas each is about; 0: all."""
+    """Each constraint with the number of replicas that it applies to, or 0 for all."""
     lease_preferences: tuple[Demands, ...] = ()
     range_max_bytes: int = RANGE_BYTES_SPLIT
 
     def admits(self, locality: tuple[str, ...]) -> bool:
-        """Whether a replica may be put there."""
+        """Return whether a replica may be placed in this locality."""
         return all(meets(locality, demands) for demands, count in self.constraints if not count)
 
 
 class TableZone(msgspec.Struct, frozen=True):
-    """What a table has of its own; the rest follows the cluster's default."""
+    """A table's zone. Only the options named in `own` are set, and the rest follow the cluster's default."""
 
     zone: Zone
     own: tuple[str, ...]
 
 
 class Stage(enum.IntEnum):
-    """A member's way out (G12)."""
+    """The stages of decommissioning (G12)."""
 
     ACTIVE = 0
     DECOMMISSIONING = 1
-    """Its leases and replicas leave. It can be called back."""
+    """Its leases and replicas move away. It can still be recommissioned."""
     STOPPING = 2
     """It holds nothing, and lets its clients finish."""
     REFUSED = 3
-    """Whoever knows this takes nothing from it."""
+    """A member that knows this ignores the node's messages."""
     DECOMMISSIONED = 4
-    """Every member that serves does know: nothing waits for it any more."""
+    """Every serving member knows that it is refused, so nothing waits for it any more."""
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """All of it. Of two, the one with the higher version counts."""
+    """The whole policy. Of two policies, the one with the higher version wins."""
 
     version: int = 0
     settings: Settings = Settings()
@@ -77,14 +77,14 @@ class Policy(msgspec.Struct, frozen=True):
     tables: dict[int, TableZone] = {}
     stages: dict[NodeId, Stage] = {}
     drained: dict[NodeId, int] = {}
-    """The incarnations that are to lead nothing: a restart ends that."""
+    """The incarnations that must hold no leases. A restart ends the drain."""
 
     def stage(self, node: NodeId) -> Stage:
-        """How far a member is on its way out."""
+        """Return a member's stage of decommissioning."""
         return self.stages.get(node, Stage.ACTIVE)
 
     def zone_of(self, table_id: int) -> Zone:
-        """A table's, with what it inherits."""
+        """Return a table's zone, including the options that it inherits."""
         found = self.tables.get(table_id)
         if found is None:
             return self.default
@@ -93,7 +93,8 @@ class Policy(msgspec.Struct, frozen=True):
         )
 
     def zone_at(self, key: bytes) -> Zone:
-        """The zone of a key. The catalogue has as many replicas as any table, which is of no use without it."""
+        """Return the zone of a key. The catalog has as many replicas as any table, since tables are useless without
+        it."""
         if not self.tables:
             return self.default
         if key < TABLES:

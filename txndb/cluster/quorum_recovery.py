@@ -1,8 +1,8 @@
-"""Makes a replica of a stopped node the whole of its range, when the other voters are lost for good (G13).
+"""Loss-of-quorum recovery: makes a stopped node's replica the only voter, when the others are permanently lost (G13).
 
-This never happens by itself: what the lost nodes committed without this replica is gone. All that its log holds is
-applied, since any of it may have been acknowledged. Term and generation leap, to outrank whatever is remembered of the
-range elsewhere, and the lost nodes are refused for ever. It may be interrupted and repeated.
+This never happens automatically, because what the lost nodes committed without this replica is gone. Its whole log is
+applied, since any of it may have been acknowledged. Term and generation jump, to outrank any state of the range
+elsewhere, and the lost nodes are refused permanently. It may be interrupted and repeated.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from txndb.versions import Since
 LEAP: Final = 1_000_000
 SEQUENCES_LEFT_OUT: Final = 16
 NUMBERS_LEFT_OUT: Final = {NEXT_ID_KEY: 1_000_000, ROWID_KEY: 1 << 40}
-"""Other ranges may hold rows under numbers whose taking was lost. Were these given out again, a new table would show a
-lost one's rows, and a new row would take the hidden key of an old one."""
+"""How far counters jump. Other ranges may hold rows under ids whose allocation was lost. If these were reused, a new
+table would show a lost table's rows, and a new row would take the hidden key of an old one."""
 
 
 class Finding(NamedTuple):
@@ -52,7 +52,8 @@ class Finding(NamedTuple):
 
 
 class QuorumRecovery:
-    """Of one store. `chosen`: only these ranges, even where another node should have them. All of it blocks."""
+    """Recovers the ranges of one store, with blocking calls. `chosen` selects exactly these ranges, even if another
+    node should recover them."""
 
     def __init__(
         self, body: Environment, engine: Engine, lost: Collection[NodeId], chosen: Collection[int] = ()
@@ -76,11 +77,11 @@ class QuorumRecovery:
         self._settle()
 
     def close(self) -> None:
-        """The engine is its caller's."""
+        """Close the log. The caller closes the engine."""
         self._log.close()
 
     def findings(self) -> list[Finding]:
-        """Changes nothing."""
+        """List the ranges without a quorum. This changes nothing."""
         index, found = self._index(), []
         for range_id, replica_id in self._log.replicas():
             state = RangeState.load(self._engine, RangeId(range_id))
@@ -98,7 +99,7 @@ class QuorumRecovery:
         return [one for one in lost if RangeState.load(self._engine, one.range_id) is None]
 
     def recover(self) -> list[RangeId]:
-        """Do it; a split in the rest of a log brings another range to recover."""
+        """Recover the ranges and return their ids. Applying a split from a log yields another range to recover."""
         batch = WriteBatch()
         stages = {one: max(self._policy.stage(one), Stage.REFUSED) for one in sorted(self._lost)}
         batch.put(COPY_KEY, encode_policy(replace(self._policy, stages=self._policy.stages | stages)))
@@ -114,7 +115,7 @@ class QuorumRecovery:
         return done
 
     def _config_of(self, state: RangeState) -> Config:
-        """The one in force (G2)."""
+        """Return the configuration in force: the latest in the log (G2)."""
         log = self._log.replica(state.range_id, state.replica_id)
         rest = log.entries(state.applied_index + 1, log.last_index() + 1)
         later = [Config.decode(entry.data) for entry in rest if entry.kind == KIND_CONFIG]

@@ -1,7 +1,7 @@
-"""What the parts of a node need of it: the role `Node` plays for its SQL side, its catalogue leases and its upkeep.
+"""The interface through which a node's components (SQL, catalog leases, background tasks) use the `Node`.
 
-A part is given its `NodeRole` and never imports the node, so the node is composed of parts that do not know it. The
-role is read-only: a part asks and tells, it sets nothing.
+A component is given a `NodeRole` and never imports the node. The interface is read-only: a component calls methods, but
+sets no attributes.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from txndb.txn.gateway import Attempt
 
 
 class Splitter(Protocol):
-    """Who splits ranges."""
+    """Splits ranges."""
 
     async def split(self, cut: bytes, *, loose: bool = False) -> None:
         """Split the range that holds `cut` there; a no-op where a range begins there already."""
 
 
 class Timed(Protocol):
-    """Who is called as time goes by."""
+    """The periodic work of the SQL layer."""
 
     def on_time(self) -> None:
         """Called about once a second."""
@@ -37,32 +37,32 @@ class Timed(Protocol):
 
 
 class NodeRole(HoldingNode, KV, Protocol):
-    """A node as its parts see it: a gateway, a door to the key space, and what the body gave."""
+    """A node as its components see it: a gateway, access to the key space, and the environment."""
 
     calls: Calls
     clock_bound: ClockBound
     version: ClusterVersion
     live_peers: dict[NodeId, None]
-    """The peers a connection is up to."""
+    """The peers that are connected."""
     introduced: dict[NodeId, None]
-    """The peers that have spoken to this node. Who is still joining has no address to answer to."""
+    """The peers that have sent their member list. A node that is still joining has no address to answer to."""
     transactions: dict[bytes, Attempt]
     """The attempts this node is the gateway of (K5)."""
 
     @property
     def identity(self) -> Identity:
-        """Who the node is; raises `UnavailableError` before it is anybody."""
+        """The node's identity. Raises `UnavailableError` before the node has one."""
 
     @property
     def growth(self) -> Splitter:
-        """The sizes and replicas of the ranges led here."""
+        """The split queue."""
 
     @property
     def sql(self) -> Timed:
         """The SQL side."""
 
     def retire(self) -> None:
-        """This node is decommissioned: it is to stop."""
+        """Stop this node, because it is decommissioned."""
 
     def all_members(self) -> list[Member]:
         """Every member as far as known, this one included."""

@@ -1,4 +1,4 @@
-"""Carries the questions about sequences' blocks between nodes (`txndb.sql.executor.sequence_cache.Peers`)."""
+"""Carries requests about sequence blocks between nodes (`txndb.sql.executor.sequence_cache.Peers`)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class SequencePeers:
         return [member.node for member in self._node.all_members()]
 
     async def ask(self, node: int, question: BlockQuestion) -> list[BlockUse | None] | None:
-        """A node's answer. One that is taken to be down is not asked."""
+        """Return a node's answer, or None. A node that is not connected is not asked."""
         if node not in self._node.live_peers:
             return None
         return await self._node.questions.ask(NodeId(node), SUBJECT, question, _ANSWER)

@@ -37,12 +37,12 @@ from txndb.versions import Since
 
 CHANCE_BITS = 53
 GARBAGE_CHUNKS_MAX = 200
-"""Of 2,000 keys; some ten seconds' work a minute."""
+"""The most chunks of 2,000 keys per round, which is about ten seconds of work a minute."""
 READ_ANEW_S = 0.05
 
 
 class SqlNode:
-    """What SQL needs of a node, and a node of SQL (the `Admin` of its sessions)."""
+    """Connects the SQL layer to its node, and is the `Admin` of its sessions."""
 
     def __init__(self, node: NodeRole, placement: Placement, nearby: NearbyReads) -> None:
         self._node = node
@@ -76,7 +76,7 @@ class SqlNode:
     async def start(self) -> None:
         """Write the first rows of a cluster that has none: a new one, or one whose first start was cut short.
 
-        A quorum, and clocks that do not agree, are waited for.
+        It waits for a quorum, and for the clocks to agree.
         """
         while True:
             try:
@@ -98,20 +98,20 @@ class SqlNode:
         await run(self._node, write, attempts_max=1)
 
     async def new_session(self, user: str, database: str, options: dict[str, str]) -> Session:
-        """A session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
+        """Open a session. Raises 28000 for an unknown role, 3D000 for an unknown database."""
         return await open_session(self.services, user, database, options)
 
     async def find_login(self, user: str) -> Login | None:
-        """What decides whether somebody may have a session as that role; None if there is none."""
+        """Return the login attributes of a role, or None if it does not exist."""
         return await find_login(self.services, user)
 
     @property
     def cluster_name(self) -> str:
-        """Its id."""
+        """The cluster's id in hexadecimal."""
         return self._node.identity.cluster_id.hex()
 
     async def open_location(self, address: str) -> Location:
-        """Where backups are."""
+        """Open a backup location."""
         return await self._node.body.open_location(address)
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
@@ -127,11 +127,11 @@ class SqlNode:
         return await self.control.ranges(start, end)
 
     def on_message(self, sender: NodeId, item: SessionMessage) -> None:
-        """A message of the SQL layer from another node."""
+        """Handle a message of the SQL layer from another node."""
         self.leases.on_message(sender, item.payload)
 
     async def collect_garbage(self) -> None:
-        """Delete some of what dropped tables left behind; called now and then where range 1 is led."""
+        """Delete some of what dropped tables left behind; the leader of range 1 calls this periodically."""
         if self._collecting:
             return
         self._collecting = True
@@ -143,7 +143,7 @@ class SqlNode:
             self._collecting = False
 
     async def on_emptied(self, table_id: int, index_id: int) -> None:
-        """The ranges of what was dropped may be merged away, and a dropped table's zone goes."""
+        """Let the ranges of a dropped table or index be merged away, and remove a dropped table's zone."""
         node, start = self._node, index_prefix(table_id, index_id)
         if node.version_in_use < Since.PLACEMENT:
             return

@@ -15,21 +15,21 @@ from txndb.txn.tracing import Span
 METHOD: Final = "trace"
 CALL_TIMEOUT_US: Final = 2_000_000
 SPANS_MAX: Final = 5_000
-"""Of a node: then it stops recording."""
+"""A node stops recording after this many spans."""
 KEPT_US: Final = 600_000_000
-"""For a gateway that does not come back."""
+"""A trace is discarded after this time, in case its gateway does not come back."""
 
 Question = tuple[bytes, int, bool]
-"""The cluster, the statement, and whether it begins."""
+"""The cluster id, the statement, and whether recording starts or stops."""
 
 
 class Tracer:
-    """One node's."""
+    """Starts, stops and collects traces, as a gateway and for other gateways."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._traced: dict[int, tuple[Recorder, int]] = {}
-        """By statement, with the time when it began."""
+        """For each statement: its recorder, and the time when it began."""
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
         node = self._node

@@ -1,1 +1,1 @@
-"""The cluster's clocks: the bound on their error, and nodes that compare theirs with the others'."""
+"""The cluster's clocks: the bound on their error, and the comparison of each node's clock with the others."""

@@ -1,27 +1,26 @@
-"""E, the cluster-wide bound on clock error: kept by every member, raised in two phases before a clock that needs it.
+"""E, the cluster-wide bound on clock error: every member stores it, and it is raised before a clock needs more.
 
-Rule T1. While all members share one host's clock E may be zero. Before a node on another host is admitted – or one
-whose own source vouches for less – the admitting member asks every member for its error away from the shared clock,
-and raises E above all of them. In between members must be safe with each other, so the two sides of E are raised one
-after the other, and then it is said that they were:
+Rule T1. While all members share one host's clock, E may be zero. Before a node on another host (or one whose time
+source reports a larger error) is admitted, the admitting member asks every member for its error without the shared
+clock, and raises E above all of them. Members must stay safe with each other meanwhile, so a raise has three steps:
 
-1. everyone widens `earliest` (commit wait, a new leader's floor): harmless where others still use the old E;
-2. when all have, everyone may widen `latest` (the timestamps it uses), and stops claiming a shared clock;
-3. when all have, E is *settled*: whoever knows it admits a clock that E covers without asking anybody.
+1. Every member widens `earliest` (commit wait, a new leader's floor). This is harmless while others use the old E.
+2. When all have, every member may widen `latest` (the timestamps it uses), and stops assuming a shared clock.
+3. When all have, E is *settled*: a member that knows this admits a clock that E covers without asking the others.
 
-A raise may break anywhere, and several members may raise at once. What one member holds itself says nothing about the
-others – it may be from a raise that broke – so an admission relies on a settled E only, and else repeats the raise. A
-member that another one admits meanwhile is in one of two cases: it was known where a step arrives, which then fails
-and is repeated with it; or the member that admits it had taken the step before, and its answer carries the new E.
+A raise may fail at any step, and several members may raise at once. A member's own E may stem from a failed raise and
+says nothing about the others, so an admission relies only on a settled E, and otherwise repeats the raise. If a member
+is admitted during a raise, either a step reaches a member that knows it, fails, and is repeated with the new member, or
+the admitting member had already taken the step, and its response carries the new E.
 
 Invariants:
 1. No member uses a timestamp above (its clock + E) before every member waits for E.
-2. E is in a member's identity, synced, before it answers: a restart does not forget it.
-3. A member that cannot keep within the new E refuses, and the joiner is refused with its name; nobody stops serving.
-   One whose clock nobody corrects serves nobody already: it takes the new E as any, and has no say in how wide it is.
-4. Neither side of E ever gets smaller, whatever raises run beside each other.
+2. A member syncs E to its identity before it answers, so a restart does not forget it.
+3. A member that cannot stay within the new E refuses, and the join fails with its name; no member stops serving. A
+   member whose clock is not being corrected has stopped serving already: it accepts any E and does not affect its size.
+4. Neither side of E ever shrinks, even under concurrent raises.
 
-E is never lowered here: that needs the old one to be waited out everywhere.
+E is never lowered here: that would require waiting out the old E on every member.
 """
 
 from __future__ import annotations
@@ -44,31 +43,31 @@ from txndb.ids import NodeId
 
 CALL_TIMEOUT_US = 3_000_000
 BOUND_MIN_US = 10_000
-"""The least E between hosts."""
+"""The smallest E between hosts."""
 BOUND_MAX_US = 1_000_000
-"""An error beyond this is no bound anybody would want to wait for at every commit."""
+"""The largest usable error: every commit would have to wait too long for a larger one."""
 MARGIN = 2
 """A source's error grows between its updates: E is this many times the largest seen."""
 GROWTH_US = 2_000
-"""A kernel's bound grows by 500 us a second until its time daemon hears from a server again, for minutes perhaps: E is
-raised so much before it is reached."""
+"""The kernel's error bound grows by 500 us a second until its time daemon hears from a server, which may take minutes.
+E is raised this far ahead of it."""
 OUTGROWN_MAX_US = 50_000
-"""E follows a member's own error no further: a host whose daemon reaches no server would slow every commit of the
-cluster down, for good. Beyond it that member stops serving."""
+"""E follows a member's own error only up to here, and beyond it that member stops serving. Otherwise a host whose time
+daemon reaches no server would permanently slow every commit in the cluster."""
 
 ASK, WIDEN_EARLIEST, WIDEN_LATEST, SETTLED = 0, 1, 2, 3
 
 
 class BoundCall(msgspec.Struct, frozen=True, array_like=True):
-    """One step of a raise, to one member."""
+    """One step of a raise, sent to one member."""
 
     step: int
     bound_us: int
     off_host: bool
     nodes: list[NodeId] | None = None
-    """Whom the raise reaches; None: not said."""
+    """The members that the raise covers, or None if unspecified."""
     to: NodeId = NodeId(0)
-    """Whom it is for, since addresses change hands; 0: not said."""
+    """The intended recipient, since addresses get reused, or 0 if unspecified."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -76,7 +75,7 @@ _decode = msgspec.msgpack.Decoder(BoundCall).decode
 
 
 class BoundNode(Protocol):
-    """What this needs of its node."""
+    """The part of a node that `ClockBound` uses."""
 
     body: Environment
     node: NodeId
@@ -85,34 +84,34 @@ class BoundNode(Protocol):
 
     @property
     def identity(self) -> Identity:
-        """Who the node is, with E; raises `UnavailableError` before it is anybody."""
+        """The node's identity, including E. Raises `UnavailableError` before the node has one."""
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run a coroutine as a task of the node."""
 
     async def remember(self, identity: Identity) -> None:
-        """Be that from now on; returns when it is synced."""
+        """Replace the node's identity, and return when it is synced."""
 
     def all_members(self) -> list[Member]:
         """Every member, this one included."""
 
 
 class ClockBound:
-    """One member's part in keeping E."""
+    """Maintains E on one member."""
 
     def __init__(self, node: BoundNode) -> None:
         self._node = node
         self._raising = False
         self._error_us = BOUND_MAX_US
-        """This member's own error when it was looked at last."""
+        """This member's own error at the last check."""
         self._problem = ""
-        """Why E could not be raised for this member's own clock when that was tried last."""
+        """Why the last attempt to raise E for this member's own clock failed."""
 
     def is_outgrown(self) -> bool:
-        """Whether this member's own error is about to be above E, and a raise can help. Asked once a second."""
+        """Return whether this member's error is about to exceed E and a raise can help. Called once a second."""
         known, before_us = self._node.identity, self._error_us
         self._error_us = error_us = self._node.body.time.error_us()
-        # One that is vouched for does not grow.
+        # A fixed error does not grow.
         soon_us = error_us + GROWTH_US if error_us > before_us else error_us
         idle = self._node.clock.placed and not self._raising
         return idle and known.left_host and known.latest_bound_us < soon_us <= OUTGROWN_MAX_US
@@ -123,7 +122,7 @@ class ClockBound:
         try:
             await self._make_room(self._node.body.time.error_us() + GROWTH_US, True, self._reached(None))
             self._problem = ""
-        except (UnavailableError, StoreError) as error:  # tried again while it is needed
+        except (UnavailableError, StoreError) as error:  # retried while it is needed
             if self._problem != error.message:
                 self._problem = error.message
                 self._node.body.event(f"this node's clock error outgrows the bound: {error.message}")
@@ -131,7 +130,7 @@ class ClockBound:
             self._raising = False
 
     def must_be_placed(self) -> None:
-        """Raise `UnavailableError` on a node that starts and could not tell a newcomer whose clock it would share."""
+        """Raise `UnavailableError` while this node is starting and does not know yet whose clock it shares."""
         if not self._node.clock.placed:
             raise UnavailableError(f"node {self._node.node} does not know yet whose clock it reads")
 
@@ -151,15 +150,15 @@ class ClockBound:
         await self._make_room(error_us, off_host, self._reached(newcomer))
 
     async def _has_another_clock(self, newcomer: JoinRequest) -> bool:
-        """Whether a newcomer only seems to be on this host, as a clone of this machine does, and neither E nor what it
-        vouches for itself covers the difference."""
+        """Return whether a joining node only appears to be on this host, as a clone of this machine does: neither E nor
+        its own reported error covers the difference between the clocks."""
         span_us = 2 * max(self._node.identity.error_bound_us, newcomer.error_us)
         found = await compare(self._node.body, newcomer.address, span_us)
         return found is not None and not found[1]
 
     async def spread(self, settled_us: int) -> None:
-        """Make E what it must be where members are on several hosts, as `admit` does; `settled_us` is a settled one
-        that another member knows of."""
+        """Raise E to what members on several hosts need, as `admit` does. `settled_us` is a settled E that another
+        member knows."""
         error_us = self._node.body.time.error_us(off_host=True)
         if 0 < settled_us >= error_us:
             await self._widen(settled_us, settled_us, off_host=True, settled_us=settled_us)
@@ -167,7 +166,7 @@ class ClockBound:
         await self._make_room(error_us, True, self._reached(None))
 
     async def _make_room(self, error_us: int, off_host: bool, members: list[Member]) -> None:
-        """Raise E over the errors of all these members, and this one."""
+        """Raise E above the errors of these members and of this one."""
         _must_be_bounded(error_us)
         for member in members:
             error_us = max(error_us, await self._step(member, BoundCall(ASK, 0, off_host)))
@@ -178,25 +177,25 @@ class ClockBound:
         await self._raise(bound_us, off_host, members)
 
     def _reached(self, newcomer: JoinRequest | None) -> list[Member]:
-        """Every member, this one last, so that it has widened nothing that another one refused; one that asks to be
-        known (again) where it is now."""
+        """Return every member, with a rejoining node at its new address. This member comes last, so that it widens
+        nothing that another one refused."""
         members = {member.node: member for member in self._node.all_members()}
         if newcomer is not None and newcomer.node:
             members[newcomer.node] = Member(newcomer.node, newcomer.incarnation, newcomer.address)
         return sorted(members.values(), key=lambda member: (member.node == self._node.node, member.node))
 
     async def _raise(self, bound_us: int, off_host: bool, members: list[Member]) -> None:
-        """Both sides of E at every member, one after the other; then tell them that it is done."""
+        """Widen both sides of E on every member, one after the other, and then announce that E is settled."""
         self._node.body.event(f"raising the clock error bound to {bound_us} us")
         nodes = [member.node for member in members]
         for step in (WIDEN_EARLIEST, WIDEN_LATEST):
             for member in members:
                 await self._step(member, BoundCall(step, bound_us, off_host, nodes))
         if not off_host:
-            return  # by their common clock members are safe with each other at any E
+            return  # members that share a clock are safe with each other at any E
         for member in members:
             with contextlib.suppress(TxndbError):
-                # It is done; who does not hear of it repeats it when it must know.
+                # The raise is complete. A member that misses this message repeats it when it needs to.
                 await self._step(member, BoundCall(SETTLED, bound_us, off_host))
 
     async def _step(self, member: Member, call: BoundCall) -> int:
@@ -215,7 +214,7 @@ class ClockBound:
         return int.from_bytes(answer, "big")
 
     async def on_call(self, payload: bytes) -> bytes:
-        """A step asked for by the admitting member. `UnavailableError`: it is for whoever was here before."""
+        """Take a step for the raising member. Raises `UnavailableError` if it was meant for another node."""
         call = _decode(payload)
         if call.to not in (0, self._node.node):
             raise UnavailableError(f"node {self._node.node} is here now")
@@ -244,16 +243,16 @@ class ClockBound:
         return error_us
 
     def _must_reach_all(self, call: BoundCall) -> None:
-        """Raise `UnavailableError` for a raise that passes by a member which was admitted meanwhile. Looked at after
-        the step: who is admitted here from now on is told of what the step raised."""
+        """Raise `UnavailableError` if the raise omits a member that was admitted meanwhile. This is checked after the
+        step, because a node admitted here from then on receives the raised value."""
         if self._node.identity.joining:
-            return  # it has admitted nobody, and does not hear of those that leave (G12)
+            return  # it has admitted no node, and does not hear of members that leave (G12)
         for member in self._node.all_members():
             if call.nodes is not None and member.node not in call.nodes:
                 raise UnavailableError(f"node {member.node} joined meanwhile")
 
     async def learn(self, response: JoinResponse) -> None:
-        """Take over what the member that knows this one again holds: a raise may have passed this one by."""
+        """Adopt the E of the member that accepted this node's join request: this node may have missed a raise."""
         off_host = response.error_bound_us > 0 if response.off_host is None else response.off_host
         await self._widen(
             response.error_bound_us,
@@ -265,11 +264,11 @@ class ClockBound:
     async def _widen(
         self, earliest_us: int, latest_us: int, *, off_host: bool = False, settled_us: int = 0
     ) -> None:
-        """Use and remember an E that is at least as wide, synced (invariants 2 and 4)."""
+        """Use and sync an E that is at least this wide (invariants 2 and 4)."""
         node, clock = self._node, self._node.clock
 
         async def remember() -> None:
-            # Read and replaced in one step: another raise's call may have come in the same turn of the loop.
+            # Read and replace in one step: a call of another raise may arrive in the same turn of the loop.
             known = node.identity
             wider = msgspec.structs.replace(
                 known,
@@ -278,14 +277,14 @@ class ClockBound:
                 off_host=known.left_host or off_host,
                 settled_us=max(known.settled_bound_us, settled_us),
             )
-            # Waiting longer is safe at once, using more when it is durable.
+            # Waiting longer is safe at once. Using later timestamps is safe only once that is durable.
             clock.error_bound_us = wider.error_bound_us
             await node.remember(wider)
             clock.latest_bound_us = max(clock.latest_bound_us, latest_us)
             if off_host:
                 node.body.time.leave_host()
 
-        # Whoever asked may give up meanwhile; clock and identity go on together.
+        # The caller may be cancelled meanwhile, but clock and identity must change together.
         await asyncio.shield(node.spawn(remember(), "clock bound"))
 
 

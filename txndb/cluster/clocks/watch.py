@@ -3,16 +3,16 @@
 A clock's own source can be mistaken about its error, and members that seem to be on one host can have two clocks:
 clones of a running machine have one boot id. Before it serves, and then once a second, a node asks each other member
 for its time. The answer was read between the question and its arrival, so the difference of the two clocks lies
-between (theirs - mine at arrival) and (theirs - mine at asking). Two clocks that both keep E differ by at most 2E at
-any time, however slow the network; so if that interval lies outside of ±2E, one of the two does not keep E.
+between (theirs - mine at arrival) and (theirs - mine at asking). Two clocks that are both within E differ by at most 2E
+at any time, however slow the network; so if that interval lies outside of ±2E, one of the two is not within E.
 
 A node that disagrees with more members than it agrees with, itself counted, stops serving until that changes. So the
-minority fences itself, and a node that reaches too few members to tell goes on. Where E stands for one clock a tie is
-enough, for both may serve and one of them is wrong; and members on another host, which may not serve then
-(`whereabouts`), have no vote.
+minority fences itself, and a node that reaches too few members to decide continues. Where E stands for one clock a tie
+is enough, for both may serve and one of them is wrong; and members on another host, which may not serve then
+(`host_clock`), have no vote.
 
 Invariants:
-1. While all members keep E nobody is fenced, whatever the delays.
+1. While all members are within E no node is fenced, whatever the delays.
 2. One answer of each member counts, of this round only, whatever addresses it has or had.
 
 It does not measure E or correct a clock. Driven by `txndb.cluster.housekeeping.background`.
@@ -36,16 +36,16 @@ CALL_TIMEOUT_US = 800_000
 
 
 class Reading(msgspec.Struct, frozen=True, array_like=True):
-    """A node's clock, read when it was asked."""
+    """A node's clock, read when the request arrived."""
 
     wall_us: int
     node: NodeId
     serves: bool
-    """Whether that node trusts it, and is not about to stop: then it may take over what others lead."""
+    """Whether the node trusts its clock and is not about to stop. Only then may it take over leases."""
     has_room: bool = True
-    """Whether its disk takes new data: without, it had better lead nothing."""
+    """Whether its disk accepts new data. A node with a full disk should hold no leases."""
     refused: list[NodeId] = []
-    """Who is decommissioned: nothing else is said to such a node."""
+    """The decommissioned nodes. This is the only message that such a node still receives."""
     cluster_id: bytes = b""
 
 
@@ -62,14 +62,13 @@ def answer(
     refused: Sequence[NodeId] = (),
     cluster_id: bytes = b"",
 ) -> bytes:
-    """This node's clock, read now."""
+    """Encode the current reading of this node's clock."""
     return _encode(Reading(body.time.wall_us(), node, serves, has_room, list(refused), cluster_id))
 
 
 async def compare(body: Environment, address: str, span_us: int) -> tuple[Reading, bool] | None:
-    """What a node at an address reads, and whether its clock and this one can be within `span_us` of each other; None
-    when it does not answer. It is asked again before that is denied: a clock may be set back in the middle of a
-    question."""
+    """Return the reading of the node at `address` and whether its clock can be within `span_us` of this one, or None if
+    it does not answer. A mismatch is checked twice, because a clock may be set back during a call."""
     first = await _ask(body, address, span_us)
     return first if first is None or first[1] else await _ask(body, address, span_us) or first
 
@@ -85,23 +84,23 @@ async def _ask(body: Environment, address: str, span_us: int) -> tuple[Reading, 
 
 
 class ClockWatch:
-    """One node's comparisons."""
+    """Compares this node's clock with those of the other members."""
 
     def __init__(self, body: Environment, clock: Clock) -> None:
         self._body = body
         self._clock = clock
         self.serving: dict[NodeId, None] = {}
-        """The other members that may lead, by their last answers."""
+        """The other members that may hold leases, according to their last answers."""
         self.full: dict[NodeId, None] = {}
-        """Those without room for data."""
+        """The members whose disks are full."""
         self.refused: set[tuple[bytes, NodeId]] = set()
-        """Whom they refuse, and in which cluster."""
+        """The nodes that the other members refuse, each with its cluster id."""
         self.heard_us: dict[NodeId, int] = {}
-        """When each has answered last (monotonic)."""
+        """When each member last answered (monotonic)."""
 
     async def look(self, others: list[Member], host_id: str | None) -> None:
         """Ask the other members, and fence or unfence this node's clock. Takes at most twice `CALL_TIMEOUT_US`.
-        `host_id`: the host whose one clock E stands for; None where it stands for several."""
+        `host_id` is the host whose clock all members share, or None if E covers several clocks."""
         hosts = {member.node: member.host_id for member in others}
         addresses = sorted({member.address for member in others if member.address})
         span_us = 2 * self._clock.error_bound_us

@@ -1,1 +1,1 @@
-"""A node's background work: ticks, liveness, splits, more replicas, collection of what is old."""
+"""A node's background work: ticks, liveness, splits, up-replication and garbage collection."""

@@ -1,8 +1,8 @@
 """A node's background work: ticks, liveness of gateways, recovery, meta index, replication, splits, GC, compaction.
 
-One periodic turn a kind of work, each bounded; what a leader does for its ranges stops when it leads no more. Nothing
-here is needed for correctness of a single answer – it is what keeps the cluster whole: rule K5 (drop what its gateway
-forgot), M7 (recover what it left prepared), M5 (finish decisions), the meta index, placement, closed
+Each kind of work runs periodically and in limited steps, and a leader's work for a range stops when it loses the lease.
+No single answer depends on this work for its correctness, but it keeps the cluster healthy: rule K5 (drop attempts that
+their gateway forgot), M7 (recover those left prepared), M5 (finish decisions), the meta index, placement, closed
 timestamps (G15), splits by size, MVCC and outcome GC, log compaction (P3) and attesting (P6).
 """
 
@@ -58,10 +58,10 @@ class BackgroundTasks:
         self.growth = SplitQueue(node)
         self.garbage = Collector(node)
         self._asked_us = 0
-        """When gateways were asked last which of their attempts live."""
+        """When gateways were last asked which of their attempts are alive."""
 
     def start(self) -> None:
-        """Begin."""
+        """Start the periodic tasks."""
         self._every("tick", TICK_S, self._tick)
         self._every("liveness", LIVENESS_S, self._liveness)
         self._every("growth", GROWTH_S, self.growth.turn)
@@ -70,7 +70,7 @@ class BackgroundTasks:
         self._every("disk", DISK_S, self._look_at_disk)
 
     def stop(self) -> None:
-        """End; nothing is awaited."""
+        """Cancel the periodic tasks without waiting for them."""
         self._stopped = True
         for handle in self._handles.values():
             handle.cancel()
@@ -102,9 +102,9 @@ class BackgroundTasks:
     def _liveness(self) -> None:
         self._look_at_clock()
         if not self._node.clock.within_bound():
-            self._transfer_all(self._clock_watch.serving)  # it serves nobody, but these may (T1)
+            self._transfer_all(self._clock_watch.serving)  # this node cannot serve, but these may (T1)
         elif not self._node.store.has_room:
-            self._transfer_all(self._clock_watch.serving)  # it takes no writes, but these do (P1)
+            self._transfer_all(self._clock_watch.serving)  # this node accepts no writes, but these do (P1)
         now_us = self._node.body.time.monotonic_us()
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us
@@ -147,7 +147,7 @@ class BackgroundTasks:
             self._node.spawn(self.compare_clocks(), "clock watch")
 
     async def compare_clocks(self) -> None:
-        """The other members' clocks tell whether this one's source is wrong about it (T1)."""
+        """Check this node's time source against the clocks of the other members (T1)."""
         node = self._node
         self._comparing = True
         try:
@@ -176,14 +176,14 @@ class BackgroundTasks:
                 node.send(gateway_node, query)
 
     def who_lives(self, query: AliveQuery) -> AliveReply:
-        """Which of these attempts this node is still the gateway of (K5)."""
+        """Report which of these attempts this node is still the gateway of (K5)."""
         mine = self._node.transactions if query.incarnation == self._node.incarnation else {}
         alive = [attempt for attempt in query.attempts if attempt in mine]
         ended = [attempt for attempt in query.attempts if attempt not in mine]
         return AliveReply(query.range_id, query.incarnation, alive, ended)
 
     def on_alive(self, reply: AliveReply) -> None:
-        """A gateway said which of its attempts live."""
+        """Handle a gateway's report of which of its attempts are alive."""
         slot = self._node.store.slots.get(reply.range_id)
         leaseholder = slot.replica.leaseholder if slot is not None else None
         if slot is None or leaseholder is None or not leaseholder.serving:
@@ -198,12 +198,12 @@ class BackgroundTasks:
         record = self._node.store.drop_dead(replica, attempt)
         if record is not None and attempt not in self._recovering:
             self._recovering[attempt] = None
-            parts = record.parts.values()  # now: a split takes them from the record
+            parts = record.parts.values()  # read them now: a split removes them from the record
             own = (min(part[0][0] for part in parts), max(part[-1][0] for part in parts))
             self._node.spawn(self._recover(record, own), f"recover {attempt.hex()}")
 
     async def _recover(self, record: Prepared, own: recovery.SpanPair) -> None:
-        """Ask the anchor, bring the attempt to its end (M7). Tried again by the next liveness turn if it fails."""
+        """Ask the anchor for the outcome and finish the attempt (M7). The next liveness check retries a failure."""
         attempt = record.txn.attempt
         sender = self._node.sender
         deadline_us = sender.deadline_us(RECOVERY_TIMEOUT_US)
@@ -244,7 +244,7 @@ class BackgroundTasks:
     # -- garbage -------------------------------------------------------------------------------------------
 
     def _collect(self) -> None:
-        """Begin a round, if the last one is over (rules M6, S1's threshold)."""
+        """Start a round of garbage collection unless one is running (rules M6, S1's threshold)."""
         self._node.spawn(self.garbage.collect(), "garbage")
         if any(replica.range_id == 1 for replica in self._node.store.leaders()):
             self._node.spawn(self._node.sql.collect_garbage(), "dropped tables")
@@ -258,7 +258,7 @@ class BackgroundTasks:
     # -- draining ------------------------------------------------------------------------------------------
 
     async def hand_over_leases(self) -> None:
-        """Ask a live replica of each led range to take over; wait until they have, or the bound is over."""
+        """Transfer each lease to a live replica, and wait until all have moved or the time limit has passed."""
         node = self._node
         deadline_us = node.body.time.monotonic_us() + LEASES_HANDOVER_US
         while node.body.time.monotonic_us() < deadline_us:
@@ -269,7 +269,7 @@ class BackgroundTasks:
             await asyncio.sleep(TICK_S)
 
     def _transfer_all(self, able: Collection[NodeId]) -> int:
-        """Ask a live replica of each led range, at one of these nodes, to take over; how many were asked."""
+        """Start a transfer of each lease to a live replica on one of the `able` nodes. Returns how many started."""
         waiting = 0
         for slot in list(self._node.store.slots.values()):
             replica, state = slot.replica, slot.replica.state
@@ -291,14 +291,14 @@ class BackgroundTasks:
         try:
             self._node.store.handle(replica.range_id, api.TransferLease(state.descriptor.start, target), None)
         except ProposalDropped:
-            return  # another transfer is under way: the next turn sees what came of it
+            return  # another transfer is in progress; the next round sees its result
         except TxndbError as error:
             self._node.body.event(f"lease of range {replica.range_id}: {error.message}")
 
     # -- comparing replicas --------------------------------------------------------------------------------
 
     def digests(self) -> dict[int, tuple[int, bytes]]:
-        """(applied index, SHA-256 over the whole replicated state) of each range held here."""
+        """Return (applied index, SHA-256 of the whole replicated state) for each range on this node."""
         states = [slot.replica.state for _, slot in sorted(self._node.store.slots.items())]
         return {
             one.range_id: (one.applied_index, [*summing(one.pairs())][-1])

@@ -1,12 +1,12 @@
-"""A leader's collection of old versions and old outcomes: one range at a time, one piece of it in the log at a time.
+"""Garbage collection of old versions and outcomes by a leader: one range at a time, one batch in the log at a time.
 
-Applying runs on the node's one thread, and all that is proposed together applies together: whatever a round of all
-ranges has to look at must not keep the node from its heartbeats (decision 011). Rules M6 and S1.
+Commands apply on the node's only thread, and commands proposed together apply together, so a round over all ranges must
+not delay the node's heartbeats (decision 011). Rules M6 and S1.
 
 Invariants:
-1. At most one piece that this node has proposed is not applied yet.
-2. A range that was collected to its end and has not been written since is left alone, so that it can sleep.
-3. A range is weighed again when it may have lost versions: it may be small enough to merge.
+1. At most one batch that this node has proposed is not applied yet.
+2. A range that was fully collected and has not been written since is left alone, so that it can quiesce.
+3. A range is measured again when it may have lost versions: it may be small enough to merge.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, read_holds
 from txndb.versions import Since
 
 PAUSE_S: Final = 0.05
-"""Between two pieces."""
+"""The pause between two batches."""
 PIECE_S: Final = 10.0
-"""A piece that has not applied by then is not waited for: its leader leads no more, or has no quorum."""
+"""How long to wait for a batch to apply. After that, its leader has lost the lease or has no quorum."""
 HOLDS_S: Final = 2.0
 ROWS_MAX: Final = 1_000
-"""Removals in one piece."""
+"""The most removals in one batch."""
 EXAMINED_MAX: Final = 4_096
-"""Versions that one piece looks at: some milliseconds."""
+"""The most versions that one batch examines, which takes some milliseconds."""
 ROUNDS_PER_TTL: Final = 32
-"""Of versions: one that has been kept for four hours may stay for some minutes more."""
+"""Rounds per TTL of versions: with a TTL of four hours, a version may stay some minutes longer."""
 
 Command = GcCommand | OutcomeGcCommand
 
 
 class Collector:
-    """The rounds of one node."""
+    """Runs the rounds of garbage collection on one node."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
@@ -53,10 +53,10 @@ class Collector:
         self._holds: list[ProtectedTimestamp] | None = None
         self._awaited: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
-        """By range: the generation, and the threshold up to which no old version was left."""
+        """For each range: its generation, and the threshold up to which it was fully collected."""
 
     async def collect(self) -> None:
-        """A round over all ranges that are led here; nothing while one is under way."""
+        """Run one round over all ranges that this node leads, unless a round is running."""
         if self._running:
             return
         self._running = True
@@ -65,7 +65,7 @@ class Collector:
                 self._holds = await self._read_holds()
             for replica in list(self._node.store.leaders()):
                 for make in (self._versions, self._outcomes):
-                    # By a clock that is ahead, versions would go that every snapshot needs (T1)
+                    # A clock that is ahead would remove versions that every snapshot needs (T1).
                     if replica.leaseholder is not None and self._node.clock.within_bound():
                         command = make(replica.leaseholder, self._node.body.time.wall_us())
                         if command is not None:
@@ -74,7 +74,7 @@ class Collector:
             self._running = False
 
     async def _read_holds(self) -> list[ProtectedTimestamp] | None:
-        """None where that cannot be done now."""
+        """Read the protected timestamps, or return None if they cannot be read now."""
         try:
             async with asyncio.timeout(HOLDS_S):
                 return await read_holds(self._node) if self._node.version_in_use >= Since.BACKUPS else []
@@ -82,7 +82,8 @@ class Collector:
             return None
 
     def _threshold(self, here: RangeDescriptor, now_us: int) -> Timestamp:
-        """What backups hold is kept, up to a bound; while that is not known, all up to that bound."""
+        """Return the GC threshold. Versions that backups protect stay up to a limit, and while the protected timestamps
+        are unknown, all versions within that limit stay."""
         limits = self._node.limits
         usual, least = (
             make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
@@ -92,7 +93,7 @@ class Collector:
         return min([usual, *(h.at for h in self._holds if h.at >= least and h.covers(here.start, here.end))])
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:
-        """A piece applied; `effect.resume` is where the next one begins."""
+        """Note that a batch has applied. `effect.resume` is where the next one begins."""
         if self._awaited is not None:
             range_id, command, waiter = self._awaited
             if range_id == replica.range_id and command == effect.command and not waiter.done():
@@ -113,7 +114,7 @@ class Collector:
                 command = msgspec.structs.replace(command, after=effect.resume_after)
 
     async def _apply(self, replica: Replica, command: Command) -> Effect | None:
-        """Propose a piece; what came of it, None if it was not applied as it stands."""
+        """Propose a batch and return its effect, or None if it was not applied as proposed."""
         waiter: asyncio.Future[Effect] = asyncio.get_running_loop().create_future()
         self._awaited = (replica.range_id, command, waiter)
         try:
@@ -143,7 +144,8 @@ class Collector:
         )
 
     def _outcomes(self, leaseholder: Leaseholder, now_us: int) -> OutcomeGcCommand | None:
-        """Whoever holds locks here may still commit, and is not made too old for it (M6)."""
+        """Make the command that collects outcomes. It spares attempts that hold locks here: they may still commit
+        (M6)."""
         here, ttl_us = leaseholder.state.descriptor, self._node.options.outcome_ttl_us
         if next(self._node.engine.iterate(*keys.outcome_span(here.start, here.end)), None) is None:
             return None

@@ -1,4 +1,4 @@
-"""Tells where ranges are: a leader sends its range's descriptor to all members, and writes it to the meta index."""
+"""Publishes where ranges are: a leader sends its descriptor to all members, and writes it to the meta index."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ATTEMPTS_MAX: Final = 10
 
 
 class RangeIndex:
-    """One node's part."""
+    """Publishes the descriptors of the ranges that one node leads."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
@@ -29,16 +29,16 @@ class RangeIndex:
         self._writing = False
 
     def publish(self, descriptor: RangeDescriptor) -> None:
-        """Of a range that is led here."""
+        """Publish the descriptor of a range that this node leads."""
         for peer in self._node.live_peers:
             self._node.send(peer, Descriptors([descriptor]))
-        # Where the index has a replica here, that tells without a transaction that there is nothing to do.
+        # A local replica of the index can show, without a transaction, that there is nothing to write.
         row, _ = mvcc.get(self._node.engine, meta_key(descriptor.end), NEWEST)
         if row is None or _is_older(row, descriptor):
             self.due[descriptor.range_id] = descriptor
 
     def on_tick(self) -> None:
-        """Write what is due."""
+        """Write the pending descriptors."""
         if self.due and not self._writing:
             self._writing = True
             self._node.spawn(self._write(list(self.due.values())[:WRITTEN_TOGETHER_MAX]), "meta index")
@@ -52,7 +52,7 @@ class RangeIndex:
             await txn.commit()
 
         try:
-            with suppress(UnavailableError, RetryError, OutcomeUnknownError):  # they stay due
+            with suppress(UnavailableError, RetryError, OutcomeUnknownError):  # they stay pending
                 await run(self._node, write, attempts_max=ATTEMPTS_MAX)
                 for one in descriptors:
                     if self.due.get(one.range_id) == one:
@@ -63,7 +63,7 @@ class RangeIndex:
 
 async def _put(txn: Txn, descriptor: RangeDescriptor) -> None:
     txn.put(meta_key(descriptor.end), encode_descriptor(descriptor))
-    if descriptor.neighbour:  # borders that were merged away
+    if descriptor.neighbour:  # delete the entries of boundaries that merges removed
         async for rows in txn.scan(meta_key(descriptor.start) + b"\0", meta_key(descriptor.end)):
             for key, row in rows:
                 if _is_older(row, descriptor):

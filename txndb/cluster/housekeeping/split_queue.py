@@ -1,12 +1,12 @@
-"""How a node's ranges grow: they are split when they have outgrown their size.
+"""Splits ranges that have outgrown their maximum size.
 
-Sizes are those of the pairs themselves, as a snapshot carries them; what they take on disk says little about that. They
-are found by walking, a little at a time and one range after the other, and remembered until as much again was written.
+A size counts the key-value pairs as a snapshot carries them, which differs from their space on disk. Ranges are
+measured by a scan, in small steps and one after the other, and a size is cached until enough new data was written.
 
 Before cluster version 3 there is no placement (`txndb.cluster.placement`), and ranges get their first replicas here:
 1. A range gets another replica only when its size is known, and small enough for a snapshot.
-2. One newcomer at a time gets its first snapshot from here. It is a voter at once, and without it a group of two
-   commits nothing: should it be lost before it has its data, one range waits for it, not all.
+2. Only one new replica at a time gets its first snapshot from this node. It is a voter at once, and a group of two
+   commits nothing without it, so if it is lost before it has its data, only one range waits for it.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from txndb.versions import Since
 
 STEP_PAIRS: Final = 4_096
 STEP_BYTES: Final = 1024 * 1024
-"""So much is weighed in one step of the loop."""
+"""How much is measured in one step of the loop."""
 STEP_PAUSE_S: Final = 0.01
 WAITING_BYTES_MAX: Final = 2 * RANGE_BYTES_SPLIT
-"""A range that has grown by so much more is split whoever works there."""
+"""A range that has grown by this much more is split even while long transactions use it."""
 SNAPSHOT_BYTES_MAX: Final = 16 * RANGE_BYTES_SPLIT
-"""What a program takes that does not speak version 3."""
+"""The largest snapshot that a binary older than cluster version 3 accepts."""
 MARKS: Final = 16
-"""Places within the size of a range at which it may be split."""
+"""The number of candidate split keys within the maximum size of a range."""
 
 
 class SplitQueue:
@@ -50,10 +50,10 @@ class SplitQueue:
         self._zones = node.policy
         self._weighing = False
         self._newcomer: tuple[Replica, NodeId] | None = None
-        """Who was added last, and to which range."""
+        """The range that last got a new replica, and that replica's node."""
 
     def turn(self) -> None:
-        """Begin what is due: weighing, and one more replica."""
+        """Start the work that is due: measuring ranges, and adding one replica."""
         if self._slumber.skips(self._node.store):
             return
         short: list[tuple[int, int, Replica]] = []
@@ -68,8 +68,8 @@ class SplitQueue:
                 len(state.descriptor.replicas) < REPLICATION_FACTOR
                 and self._node.version_in_use < Since.PLACEMENT
             ):
-                # Pairs first: a group of two lives with no loss at all. Range 1 last among equals: while it waits for a
-                # newcomer nobody else can join.
+                # Groups of two come first, because they tolerate no failure. Range 1 is last among equals: while it
+                # waits for a new replica, no node can join.
                 short.append((-len(state.descriptor.replicas), -replica.range_id, replica))
         if due and not self._weighing:
             self._weighing = True
@@ -91,7 +91,7 @@ class SplitQueue:
         return True
 
     def _add_replica(self, replica: Replica) -> bool:
-        """Whether a live node that holds nothing of the range is to hold it from now on."""
+        """Add a replica on a live node that has none of this range. Returns whether one was added."""
         node, state = self._node, replica.state
         if state is None or state.weight_bytes > SNAPSHOT_BYTES_MAX // 2:
             return False
@@ -102,7 +102,7 @@ class SplitQueue:
         if peer is None or any(each != node.node and each not in node.live_peers for each in held):
             return False
         with contextlib.suppress(NotLeader, ProposalDropped):
-            # Leads no more, or the previous change is not committed yet: the next turn sees.
+            # The lease has moved, or the previous change is not committed yet. The next round checks again.
             node.store.handle(replica.range_id, api.AddReplica(state.descriptor.start, peer), None)
         if not any(node_of(voter) == peer for voter in replica.raft.config.voters):
             return False
@@ -124,15 +124,15 @@ class SplitQueue:
         return next((replica for replica in due if self._may_split(replica)), None)
 
     def _may_split(self, replica: Replica) -> bool:
-        """Whether it is time to look at a range that has grown. The right half's first leader may be another node, and
-        whoever holds locks there begins anew: of transactions that have worked for long the end is waited for."""
+        """Return whether a range that has grown may be split now. Another node may lead the right half, which restarts
+        the transactions that hold locks there, so the split waits for long-running ones to end."""
         leaseholder, state = replica.leaseholder, replica.state
         if leaseholder is None or state is None or state.unweighed_bytes >= WAITING_BYTES_MAX:
             return True
         return not leaseholder.is_at_long_work()
 
     def on_policy(self) -> None:
-        """Ranges that may be too large for their zones now are weighed again."""
+        """Measure again the ranges that may be too large for their zones now."""
         for slot in self._node.store.slots.values():
             state = slot.replica.state
             if state is not None and self._zones.zone_at(
@@ -145,19 +145,19 @@ class SplitQueue:
         return self._node.policy.zone_at(state.descriptor.start).range_max_bytes
 
     async def weigh(self, state: RangeState) -> None:
-        """Find a range's size, and split it if that is too large; its halves are weighed again."""
+        """Measure a range, and split it if it is too large. Its halves are then measured again."""
         bytes_max = self._bytes_max(state)
         size, cut = await self._measure(state, bytes_max)
         if size > bytes_max and cut is not None:
             await self.split(cut, loose=True)
             return
-        # A row whose versions are too large together cannot be split: it is not walked again before it has doubled.
+        # A single row with too many versions cannot be split, so it is not scanned again until it has doubled.
         rest = size if size > bytes_max else max(bytes_max - size, bytes_max // 8)
         state.weight_bytes, state.size_bytes, state.unweighed_bytes = size, size, -rest
 
     async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, bytes | None]:
-        """A range's bytes, or enough of them to split it; the user key nearest to their middle. All versions of a row
-        stay together, and the index of ranges stays whole."""
+        """Return a range's size, or enough of it to decide on a split, and the user key nearest to the middle. All
+        versions of a row stay together, and the meta index is never split."""
         above = max(state.descriptor.start, META_END)
         marks: list[tuple[int, bytes]] = []
         size, mark_at, pause_at = 0, bytes_max // MARKS, STEP_BYTES
@@ -178,7 +178,7 @@ class SplitQueue:
         return size, nearest[1] if nearest is not None else None
 
     async def split(self, cut: bytes, *, loose: bool = False) -> None:
-        """Make `cut` the start of a range. `loose`: a border that is new may be merged away again."""
+        """Make `cut` the start of a range. With `mergeable`, a later merge may remove the new boundary."""
         node = self._node
         deadline_us = node.sender.deadline_us()
         if (await node.sender.route(cut, deadline_us)).start == cut:
@@ -197,6 +197,6 @@ class SplitQueue:
                 right_id = await self._new_range_id()
 
     async def _new_range_id(self) -> RangeId:
-        """Above all that are known: the counter may have lost commits in a recovery (G13)."""
+        """Allocate a range id above all known ones: the counter may have lost commits in a recovery (G13)."""
         known = (max(one.range_id, one.swallowed_max) for one in self._node.sender.cache.descriptors())
         return RangeId(await take_number(self._node, NEXT_RANGE_KEY, max(known, default=1) + 1))

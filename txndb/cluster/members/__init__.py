@@ -1,1 +1,1 @@
-"""Who belongs to the cluster: identities, addresses, joining."""
+"""Cluster membership: identities, addresses and joining."""

@@ -1,4 +1,4 @@
-"""What an address is: "host:port", as options give it and as members tell it to each other."""
+"""Parses addresses of the form "host:port", as options give them and members exchange them."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from txndb.errors import ProtocolError
 
 
 def parse_address(address: str) -> tuple[str, int]:
-    """Split "host:port" (IPv6 in brackets); `ProtocolError` when it is not that, or when nobody could look the host
-    up: a resolver does not answer for such a name, it raises what no caller expects of a dial."""
+    """Split "host:port" (IPv6 in brackets). Raises `ProtocolError` for other text, and for a malformed host name, for
+    which the resolver would raise an error that callers of a dial do not expect."""
     host, colon, port = address.rpartition(":")
     host = host.strip("[]")
     if not colon or not (port.isascii() and port.isdecimal()) or len(port) > 5 or int(port) > 65_535:

@@ -4,12 +4,12 @@ A copied directory holds a node's identity, but not what the node has promised s
 and count for entries it does not have. Before a process takes an identity that it found on disk, it asks every member
 the directory knows, and the address under which it ran itself:
 
-1. Does somebody answer *as this node*? Then the original runs, and this is a copy.
+1. Does a process answer *as this node*? Then the original runs, and this is a copy.
 2. Does a member know of a later start of this node than the directory does? Then this is an old copy.
 
 It asks before it counts its own start, so being refused once does not make the next try look newer. What it cannot
-find: a copy of a node that is down, or out of reach of everybody, and was not started since. Whoever restores a backup
-of a single node starts it under a new node id instead.
+find: a copy of a node that is down, or unreachable, and was not started since. A restored backup of a single node must
+be started under a new node id instead.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ METHOD = "claim"
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
-    """Who asks to run as this node?"""
+    """A process's claim to run as this node."""
 
     cluster_id: bytes
     node: NodeId
 
 
 class ClaimAnswer(msgspec.Struct, frozen=True, array_like=True):
-    """Who answers, and the latest start of the node in question that it has heard of (0: none)."""
+    """The node that answers, and the latest incarnation of the claimed node that it knows (0 if none)."""
 
     cluster_id: bytes
     node: NodeId
@@ -49,7 +49,7 @@ _decode_answer = msgspec.msgpack.Decoder(ClaimAnswer).decode
 
 
 def answer_claim(cluster_id: bytes, node: NodeId, members: dict[NodeId, Member], payload: bytes) -> bytes:
-    """What this member knows of a claim."""
+    """Answer a claim with what this member knows of the node."""
     claim = _decode_claim(payload)
     known = members.get(claim.node)
     return _encode(ClaimAnswer(cluster_id, node, known.incarnation if known is not None else 0))
@@ -68,9 +68,9 @@ async def must_be_alone(body: Environment, identity: Identity, members: list[Mem
             try:
                 return _decode_answer(await body.transport.call(address, METHOD, claim, left_us))
             except DamagedError:
-                continue  # somebody is there, who may be the original
+                continue  # some process listens there, and it may be the original
             except (TxndbError, msgspec.MsgspecError):
-                return None  # down, starting, or of another version: it cannot tell
+                return None  # it is down, starting, or of another version
         return None
 
     addresses = [member.address for member in members if member.address]

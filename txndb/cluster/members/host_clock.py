@@ -1,24 +1,24 @@
-"""Does this node still read the clock that its cluster shares? Found out at every start, before it serves (rule T1).
+"""Checks at every start, before a node serves, that it still reads the clock that its cluster shares (rule T1).
 
-While E stands for one clock (`Identity.left_host`), a data directory that comes back on another machine would use that
-machine's clock as if it were the others'. So a node that starts tells every member it can reach where it is, and asks
-where they are. Until it knows, its clock is not trusted: it takes part in Raft, but serves nobody and admits nobody.
+While E assumes one shared clock (`Identity.left_host`), a data directory that moved to another machine would use that
+machine's clock as if it were the shared one. So a starting node exchanges host ids with every member it can reach.
+Until it knows the result, its clock is not trusted: it takes part in Raft, but serves no requests and admits no nodes.
 
-- Somebody is on another host: E is raised for both, by this node, as for a newcomer (`ClockBound.spread`). While that
-  cannot be, a node whose own host is the same as before goes on as if it had not stopped (`_come_together`).
-- All who answer are here, or nobody else has a replica: then this is their clock. A rebooted host has a new id, and so
-  do all its nodes: none has to be reached by another one's admission. A node whose host is the same as before does not
-  insist on an answer.
-- E is settled between hosts: nothing has to be found out.
+- If a member is on another host, this node raises E for both, as for a joining node (`ClockBound.spread`). While that
+  is impossible, a node whose host has not changed continues as if it had not stopped (`_regain_trust`).
+- If all members that answer are on this host, or no other node has a replica, this is their clock. A rebooted host has
+  a new id, and so do all its nodes, so none depends on being admitted by another. A node whose host has not changed
+  does not wait for an answer.
+- If E is settled between hosts, there is nothing to check.
 
 Invariants:
-1. Trusted members that have not left their host share one clock. Of two that start at different places the later one to
-   ask finds the other: each can be asked before it asks.
-2. The host in the identity changes only when that is so: a start that breaks off does not make the next one careless.
+1. Trusted members that have not left their host share one clock. Of two that start on different hosts, the later one to
+   ask finds the other, because each answers before it asks.
+2. The host in the identity changes only after the check has passed, so an interrupted start does not skip the next.
 
-A member that is down counts as where the others are after `SILENCE_US`, for it asks when it starts. It may ask in vain,
-under addresses of before, and one may have run on, out of reach. So whoever meets a member that trusts the clock of
-another host goes on only with most of the members on its own: of two sides that moved apart one at most serves.
+After `SILENCE_US`, a member that is down is assumed to be with the others, because it checks when it starts. But it may
+ask at outdated addresses, and a member may have kept running while unreachable. So a node that meets a member that
+trusts another host's clock continues only if a majority is on its own host: at most one of two sides serves.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ from txndb.ids import NodeId
 METHOD = "whereabouts"
 ASK_TIMEOUT_US = 1_000_000
 SILENCE_US = 5_000_000
-"""How long a node on a new host waits for members that do not answer while others are here."""
+"""How long a node on a new host waits for members that do not answer, while others are on its host."""
 PAUSE_S = 0.2
 
 
 class HostClockCheck(msgspec.Struct, frozen=True, array_like=True):
-    """Who says where it is, and what it knows: the question and the answer."""
+    """A node's host, and what it knows of the cluster. This is both the request and the response."""
 
     cluster_id: bytes
     node: NodeId
@@ -53,7 +53,7 @@ class HostClockCheck(msgspec.Struct, frozen=True, array_like=True):
     settled_us: int
     members: list[Member]
     trusted: bool = True
-    """Whether it has served by that host's clock: not so while it is still to find out."""
+    """Whether the node has served with that host's clock. False while its own check is still running."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -61,7 +61,7 @@ _decode = msgspec.msgpack.Decoder(HostClockCheck).decode
 
 
 class HostClockNode(BoundNode, Protocol):
-    """What this needs of its node, beside what raising E does."""
+    """The part of a node that this check uses, in addition to what raising E needs."""
 
     clock_bound: ClockBound
     membership: Membership
@@ -76,7 +76,7 @@ class HostClockNode(BoundNode, Protocol):
 
 
 def with_host(identity: Identity, members: list[Member]) -> Identity:
-    """An identity from before hosts were kept gets the one that its node announced last."""
+    """Fill in the host of an identity that was written without one, from the node's last announcement."""
     for member in members:
         if identity.host_id is None and member.node == identity.node:
             return msgspec.structs.replace(identity, host_id=member.host_id)
@@ -84,7 +84,7 @@ def with_host(identity: Identity, members: list[Member]) -> Identity:
 
 
 def answer(host: HostClockNode, payload: bytes) -> bytes:
-    """Learn where a member is, and say where this one is."""
+    """Record a member's host, and answer with this node's."""
     asked = _decode(payload)
     if asked.cluster_id != host.identity.cluster_id:
         raise StoreError("the question is from another cluster")
@@ -99,7 +99,7 @@ def _here(host: HostClockNode, members: list[Member]) -> HostClockCheck:
 
 
 async def find_out(host: HostClockNode, join: list[str]) -> None:
-    """Return when the node may use its clock; then it is trusted, and its host remembered."""
+    """Wait until the node may use its clock, then mark the clock as trusted and store the host."""
     body, here = host.body, host.options.host_id
     moved = host.identity.host_id not in (None, here)
     began_us = body.time.monotonic_us()
@@ -112,55 +112,55 @@ async def find_out(host: HostClockNode, join: list[str]) -> None:
             try:
                 await host.clock_bound.spread(max(found.settled_us for found in answers.values()))
                 break
-            except (UnavailableError, StoreError) as error:  # members may come up, clocks be synchronised
+            except (UnavailableError, StoreError) as error:  # members may start, or clocks synchronize
                 if problem is None or problem.message != error.message:
                     body.event(f"this node is on another host than others: {error.message}")
                 problem = error
                 reached = _serving(answers) | _silent(host, answers)
                 if host.identity.host_id == here and not _moved_apart(host, reached):
-                    break  # who moved and may not serve would else keep the others from starting
+                    break  # otherwise a member that moved and cannot serve would block the others' start
         elif not moved or not silent or ((answers or _holds_all(host)) and waited_us > SILENCE_US):
             break
         await asyncio.sleep(PAUSE_S)
     if host.identity.host_id != here:
         await host.remember(msgspec.structs.replace(host.identity, host_id=here))
     host.clock.placed = True
-    host.membership.tell_all()  # who is elsewhere, and went on because this node did not serve, looks again
-    on_reached(host)  # whoever came into reach since the last question
+    host.membership.tell_all()  # nodes on other hosts that continued while this one did not serve check again
+    on_reached(host)  # covers members that connected since the last request
 
 
 def on_reached(host: HostClockNode) -> None:
-    """A member came into reach, or said where members are: see whether one of them trusts another clock."""
+    """Check whether a member trusts another clock. Called when one connects or sends the member list."""
     if host.clock.placed and _moved_apart(host, _known_hosts(host)):
-        host.clock.placed = False  # before anything that it sends is answered
+        host.clock.placed = False  # set before any message of that member is answered
         host.spawn(_come_together(host), "whereabouts")
 
 
 def _known_hosts(host: HostClockNode) -> dict[NodeId, str]:
-    """Where the members within reach are, as far as this node was told."""
+    """Return the last known hosts of the connected members."""
     return {m.node: m.host_id for m in host.membership.snapshot() if m.node in host.live_peers}
 
 
 def _serving(answers: dict[NodeId, HostClockCheck]) -> dict[NodeId, str]:
-    """Where those are that say that they may serve."""
+    """Return the hosts of the members that report that they may serve."""
     return {node: told.host_id for node, told in answers.items() if told.trusted}
 
 
 def _silent(host: HostClockNode, answers: dict[NodeId, HostClockCheck]) -> dict[NodeId, str]:
-    """Where those are, as far as known, that are within reach and did not answer."""
+    """Return the last known hosts of the connected members that did not answer."""
     return {node: where for node, where in _known_hosts(host).items() if node not in answers}
 
 
 def _moved_apart(host: HostClockNode, reached: dict[NodeId, str]) -> bool:
-    """Whether E stands for one clock, some are at another one, and not most of all members are known to be here."""
+    """Return whether E assumes one clock, some members use another, and no majority is known to be on this host."""
     away = sum(host_id != host.options.host_id for host_id in reached.values())
     here = 1 + len(reached) - away
     return bool(away) and not host.identity.left_host and 2 * here <= len(host.membership.members)
 
 
 async def _come_together(host: HostClockNode) -> None:
-    """Trust the clock again when E is raised, or when those that are elsewhere do not serve, or are outnumbered. Who is
-    connected and did not answer, or was not asked yet, may serve; but E is not raised for it: that is for good."""
+    """Trust the clock again when E is raised, or when the members on other hosts do not serve or are outnumbered. A
+    connected member that has not answered may be serving, but E is not raised for it, because a raise is permanent."""
     problem = ""
     while True:
         members = [member for member in host.membership.snapshot() if member.node in host.live_peers]
@@ -181,13 +181,13 @@ async def _come_together(host: HostClockNode) -> None:
 
 
 def _holds_all(host: HostClockNode) -> bool:
-    """Whether this node is the only one that can serve anything: who joined and never came would else end it."""
+    """Return whether only this node has replicas. Then it must not wait for a node that joined and never came back."""
     held = host.store.descriptors()
     return bool(held) and all(node == host.node for descriptor in held for node in descriptor.nodes())
 
 
 async def _ask(host: HostClockNode, members: list[Member], join: list[str]) -> dict[NodeId, HostClockCheck]:
-    """Those of the other members that answer, at their last addresses or at those given."""
+    """Ask the other members, at their last addresses and at those in `join`, and return the answers."""
     mine = [member for member in host.membership.snapshot() if member.node == host.node]
     question = _encode(_here(host, mine))
 
@@ -195,7 +195,7 @@ async def _ask(host: HostClockNode, members: list[Member], join: list[str]) -> d
         try:
             return _decode(await host.body.transport.call(address, METHOD, question, ASK_TIMEOUT_US))
         except (TxndbError, msgspec.MsgspecError):
-            return None  # down, starting, or of another version: it cannot tell
+            return None  # it is down, starting, or of another version
 
     addresses = sorted({m.address for m in members if m.address and m.node != host.node} | {*join})
     found = {

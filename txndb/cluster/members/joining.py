@@ -1,8 +1,8 @@
-"""What a node that starts asks of the members: an id, to be one of them, to be known again where it is now.
+"""The requests of a starting node: for a node id, for admission, and to announce its current address.
 
-The members' side is `txndb.cluster.members.membership`, which tells why there are two calls. Each may be repeated for
-as long as it takes: whichever answer is lost, and whatever went wrong at the member that was asked, nobody else
-becomes a member. Only a refusal ends a newcomer's start, for every member would refuse it.
+The members' side is `txndb.cluster.members.membership`, which explains why there are two calls. Each may be repeated
+any number of times: neither a lost response nor a failure of the member creates a second member. Only a refusal ends a
+joining node's start, because every member would refuse it.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ JOIN_PAUSE_S: Final = 0.2
 
 
 class JoiningNode(BoundNode, Protocol):
-    """What this needs of its node."""
+    """The part of a node that joining uses."""
 
     cluster_id: bytes
     incarnation: int
     address: str
-    """Where peers reach it."""
+    """The address at which peers reach the node."""
     locality: str
     cache: RangeCache
     clock_bound: ClockBound
@@ -56,13 +56,13 @@ async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool 
 
 
 def _with_members(node: JoiningNode, addresses: list[str]) -> list[str]:
-    """Those of `--join`, then the other members': a node that was named there may be gone for good."""
+    """Return the addresses of `--join`, then those of the other members: a node named there may have left."""
     known = [one.address for one in node.membership.snapshot() if one.node != node.node]
     return [*addresses, *(address for address in known if address not in (*addresses, node.address, ""))]
 
 
 async def join(node: JoiningNode, addresses: list[str]) -> None:
-    """Be admitted. E may have been raised since the identity was made, so the clock is used only then."""
+    """Join the cluster. The clock is trusted only afterwards, as E may have been raised since the id was given."""
     response = await ask_to_join(node, _with_members(node, addresses))
     await node.clock_bound.learn(response)
     await node.version.learn(response.promised_version, response.version)
@@ -74,9 +74,9 @@ async def join(node: JoiningNode, addresses: list[str]) -> None:
 
 
 async def announce(node: JoiningNode, addresses: list[str]) -> None:
-    """Be known again as a member, and learn who else is one; in the background, for all may be restarting.
+    """Announce this member again, and learn of the others. This runs in the background, as all may be restarting.
 
-    A refusal is not the end: a kernel's clock may be synchronised some time after the machine's start.
+    A refusal is retried: a kernel's clock may be synchronized some time after the machine's start.
     """
     refusal = ""
     while True:
@@ -114,7 +114,7 @@ async def check_cluster(node: JoiningNode, addresses: list[str]) -> None:
 
 
 async def _ask(node: JoiningNode, address: str, id_only: bool = False) -> JoinResponse:
-    """One call. The request is made anew each time: the clock may be synchronised by now."""
+    """Send one join request. It is rebuilt each time, because the clock may be synchronized by now."""
     time = node.body.time
     request = JoinRequest(
         PROTOCOL_VERSION,

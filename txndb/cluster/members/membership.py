@@ -1,12 +1,12 @@
-"""Who is in the cluster, and how one gets in.
+"""The members of the cluster, and the admission of new ones.
 
 A node that starts without an identity either bootstraps a cluster or asks any member to join, in two calls. The first
 gives it an id, by a transaction on a row of range 1 (through consensus, never reused). The second, made as that node
-once the id is synced, makes it a member, whose row is written there. So whichever answer is lost, and whenever the
-newcomer dies: what it repeats makes nobody else a member, only a number may be left out.
+once the id is synced, makes it a member and writes its row there. So if a response is lost or the new node dies, a
+repeated call creates no second member; at most an id is skipped.
 
-Members tell each other what they know whenever a connection comes up and whenever it changes; the higher incarnation of
-a node wins.
+Members send each other the member list whenever a connection comes up and whenever the list changes. The higher
+incarnation of a node wins.
 """
 
 from __future__ import annotations
@@ -40,18 +40,18 @@ _decode_response = msgspec.msgpack.Decoder(JoinResponse).decode
 
 
 def member_key(node: NodeId) -> bytes:
-    """The row of a member."""
+    """Return the key of a member's row."""
     return SYSTEM + b"cluster\0member\0" + node.to_bytes(4, "big")
 
 
 def decommissioned(node: NodeId) -> StoreError:
-    """Why such a node does not start."""
+    """Return the error with which a decommissioned node refuses to start."""
     hint = "To use this machine again, start it with an empty data directory and --join."
     return StoreError(f"node {node} is decommissioned", hint=hint)
 
 
 class MembershipNode(Protocol):
-    """What membership needs of its node."""
+    """The part of a node that `Membership` uses."""
 
     node: NodeId
     cluster_id: bytes
@@ -59,17 +59,17 @@ class MembershipNode(Protocol):
 
     @property
     def identity(self) -> Identity:
-        """Who the node is, with E; raises `UnavailableError` before it is anybody."""
+        """The node's identity, including E. Raises `UnavailableError` before the node has one."""
 
     @property
     def policy(self) -> Policy:
-        """Who has left, among other things."""
+        """The cluster's policy, which says which members have left."""
 
     def send_members(self, to: NodeId, message: Members) -> None:
-        """Tell a peer what is known."""
+        """Send the member list to a peer."""
 
     def on_members(self, members: list[Member]) -> None:
-        """Addresses changed: connect, and remember."""
+        """Connect to members whose addresses changed, and store the member list."""
 
     def descriptors(self) -> list[RangeDescriptor]:
         """Range descriptors for a newcomer's routing cache."""
@@ -83,14 +83,14 @@ class Membership:
         self.members: dict[NodeId, Member] = {}
 
     def merge(self, members: list[Member]) -> bool:
-        """Take in what a peer knows; whether anything was new (then everyone else is told)."""
+        """Merge a peer's member list. Returns whether anything was new, which is then sent to all other members."""
         changed: list[Member] = []
         for member in members:
             if self._node.policy.stage(member.node) is Stage.DECOMMISSIONED:
                 continue
             known = self.members.get(member.node)
             if known is not None and member.incarnation == known.incarnation and member.speaks > known.speaks:
-                # A member of the first version passes others on without it.
+                # A member of version 1 forwards other members without their binary version.
                 self.members[member.node] = member
             elif known is None or member.incarnation > known.incarnation:
                 self.members[member.node] = member
@@ -105,18 +105,18 @@ class Membership:
         return [self.members[node] for node in sorted(self.members)]
 
     def tell(self, to: NodeId) -> None:
-        """Tell one peer."""
+        """Send the member list to one peer."""
         self._node.send_members(to, Members(self.snapshot()))
 
     def tell_all(self) -> None:
-        """Tell every other member."""
+        """Send the member list to every other member."""
         for node in sorted(self.members):
             if node != self._node.node:
                 self.tell(node)
 
     async def admit(self, kv: KV, clock_bound: ClockBound, payload: bytes) -> bytes:
-        """Answer a join request (a unary call). Raises `StoreError` for another cluster or protocol, or an address that
-        is none: every member would keep it, and could only leave it out."""
+        """Answer a join request (a unary call). Raises `StoreError` for another cluster or protocol, and for an invalid
+        address, which every member would store but none could dial."""
         request = _decode_join(payload)
         if request.version != PROTOCOL_VERSION:
             raise StoreError(
@@ -140,7 +140,7 @@ class Membership:
         if request.id_only:
             return self._answer(await self._new_node_id(kv))
         known = self.members.get(request.node)
-        if known is not None:  # where it is now does not depend on E, and others ask it there
+        if known is not None:  # its new address does not depend on E, and others must ask it there
             self.merge(
                 [
                     msgspec.structs.replace(
@@ -152,7 +152,7 @@ class Membership:
                 ]
             )
         await clock_bound.admit(request)
-        node = request.node or await self._new_node_id(kv)  # 0: of an older version
+        node = request.node or await self._new_node_id(kv)  # an older version sends node 0
         member = Member(
             node,
             request.incarnation,
@@ -168,7 +168,7 @@ class Membership:
         return self._answer(node)
 
     async def _new_node_id(self, kv: KV) -> NodeId:
-        """Above all that are known: the counter may have lost commits in a recovery (G13)."""
+        """Allocate a node id above all known ones: the counter may have lost commits in a recovery (G13)."""
         highest = max([self._node.node, *self.members, *self._node.policy.stages])
         return NodeId(await take_number(kv, NEXT_NODE_KEY, highest + 1))
 
@@ -196,12 +196,11 @@ class Membership:
 
 
 def encode_join(request: JoinRequest) -> bytes:
-    """A join request's bytes."""
     return _encode(request)
 
 
 def decode_join_response(payload: bytes) -> JoinResponse:
-    """The answer to a join request; raises `ProtocolError` for bytes that are none."""
+    """Decode the response to a join request. Raises `ProtocolError` if it is malformed."""
     try:
         return _decode_response(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -222,13 +221,13 @@ async def take_number(kv: KV, key: bytes, least: int) -> int:
 
 
 class Change(Protocol):
-    """A row's new value from its old one; None: leave it."""
+    """Computes a row's new value from its old one. None leaves the row unchanged."""
 
     def __call__(self, old: bytes | None, /) -> bytes | None: ...
 
 
 async def change_row(kv: KV, key: bytes, change: Change) -> None:
-    """Change one row in a transaction of its own. Raises `RetryError` if it has lost `JOIN_ATTEMPTS_MAX` times."""
+    """Change one row in a transaction of its own. Raises `RetryError` after `JOIN_ATTEMPTS_MAX` conflicts."""
 
     async def write(txn: Txn) -> None:
         (old,) = await txn.get([key], Lock.EXCLUSIVE)

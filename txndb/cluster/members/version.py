@@ -1,21 +1,21 @@
-"""The cluster's version: what every member's program understands. Log commands, messages and formats change with it.
+"""The cluster version: what every member's binary understands. Log commands, messages and formats change with it.
 
-Each program speaks one newest version (`BINARY_VERSION`) and all before it, and tells the others so with its address.
-When all members speak a newer one than the cluster's, the member that leads range 1 raises it, in two steps:
+Each binary supports `BINARY_VERSION` and all earlier versions, and announces that with its address. When all members
+support a newer version than the cluster's, the member that leads range 1 raises it, in two steps:
 
-1. Every member *promises*: its store says, synced, that older programs do not understand it any more.
-2. When all have, each takes the version *into use*: from here on it may write and send what the version brought.
+1. Every member *promises* it: it syncs to its store that older binaries can no longer open the store.
+2. When all have, each takes the version *into use*: it may now write and send what the version introduced.
 
-So nodes of two releases serve together, what is new is used only where everybody understands it, and until the last
-node runs the new program the way back is open. A member that is down keeps the version where it is.
+So nodes of two releases serve together, a feature is used only when every member understands it, and a downgrade is
+possible until the last node runs the new binary. A member that is down prevents the raise.
 
 Invariants:
-1. At a member `in use` <= `promised` <= what its program speaks; neither ever falls.
-2. Where a version is in use at one member, every member has promised it.
-3. Both are in a member's identity, synced, before it answers.
+1. On each member, `in use` <= `promised` <= its binary's version, and neither ever decreases.
+2. If a version is in use on one member, every member has promised it.
+3. A member syncs both to its identity before it answers.
 
-A raise may break anywhere, and be repeated. A member that another one admits meanwhile is in one of two cases: it was
-known where a step arrives, which then fails; or its admission carries what the admitting member had promised.
+A raise may fail at any step, and be repeated. If a member is admitted during a raise, either a step reaches a member
+that knows it and fails, or its admission carries what the admitting member had promised.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ CALL_TIMEOUT_US: Final = 3_000_000
 
 
 class VersionCall(msgspec.Struct, frozen=True, array_like=True):
-    """One step of a raise, to one member."""
+    """One step of a raise, sent to one member."""
 
     version: int
     in_use: bool
-    """False: promise it."""
+    """True to take the version into use, False to promise it."""
     nodes: list[NodeId]
-    """Whom the raise reaches."""
+    """The members that the raise covers."""
     to: NodeId
-    """Whom it is for, since addresses change hands."""
+    """The intended recipient, since addresses get reused."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -54,35 +54,35 @@ _decode = msgspec.msgpack.Decoder(VersionCall).decode
 
 
 class VersionNode(Protocol):
-    """What this needs of its node."""
+    """The part of a node that `ClusterVersion` uses."""
 
     body: Environment
     node: NodeId
 
     @property
     def identity(self) -> Identity:
-        """Who the node is; raises `UnavailableError` before it is anybody."""
+        """The node's identity. Raises `UnavailableError` before the node has one."""
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run a coroutine as a task of the node."""
 
     async def remember(self, identity: Identity) -> None:
-        """Be that from now on; returns when it is synced."""
+        """Replace the node's identity, and return when it is synced."""
 
     def all_members(self) -> list[Member]:
         """Every member, this one included."""
 
 
 class ClusterVersion:
-    """One member's part in the cluster's version."""
+    """Tracks and raises the cluster version on one member."""
 
     def __init__(self, node: VersionNode, spoken: int = BINARY_VERSION) -> None:
         self.spoken = spoken
-        """What this member's program speaks."""
+        """The newest version that this member's binary supports."""
         self._node = node
         self._raising = False
         self._problem = ""
-        """Why the last raise broke."""
+        """Why the last raise failed."""
 
     @property
     def in_use(self) -> int:
@@ -90,14 +90,14 @@ class ClusterVersion:
         return self._node.identity.version
 
     def is_due(self) -> bool:
-        """Whether every member speaks a newer version than the cluster's."""
+        """Whether every member supports a newer version than the cluster's."""
         return not self._raising and self._common() > self._node.identity.version
 
     def _common(self) -> int:
         return min((member.speaks for member in self._node.all_members()), default=0)
 
     async def keep_up(self) -> None:
-        """Raise the version to what all members speak; tried again while that is due."""
+        """Raise the version to the newest that all members support. It is retried while `is_due`."""
         self._raising = True
         version = self._common()
         try:
@@ -125,7 +125,7 @@ class ClusterVersion:
                     )
 
     async def on_call(self, payload: bytes) -> bytes:
-        """A step asked for by the member that raises."""
+        """Take a step for the raising member."""
         call = _decode(payload)
         if call.to != self._node.node:
             raise UnavailableError(f"node {self._node.node} is here now")
@@ -138,12 +138,12 @@ class ClusterVersion:
         if call.in_use and self._node.identity.promised_version < call.version:
             raise ProtocolError("the cluster's version was taken into use before it was promised")
         await self._remember(call.version, call.version if call.in_use else 0)
-        for member in self._node.all_members():  # after the step: who is admitted from here on is told of it
+        for member in self._node.all_members():  # after the step: members admitted later learn of it
             if member.node not in call.nodes:
                 raise UnavailableError(f"node {member.node} joined meanwhile")
 
     async def learn(self, promised: int, in_use: int) -> None:
-        """Take over what the member that admits this one, or knows it again, has promised and uses."""
+        """Adopt the versions that the member that accepted this node's join request has promised and uses."""
         if promised > self.spoken:
             raise StoreError(
                 f"the cluster is at version {promised}; this program speaks version {self.spoken}",
@@ -152,7 +152,7 @@ class ClusterVersion:
         await self._remember(promised, in_use)
 
     async def _remember(self, promised: int, in_use: int) -> None:
-        """Neither ever falls; both are synced when this returns."""
+        """Store both versions, never lowering either, and return when they are synced."""
 
         async def remember() -> None:
             known = self._node.identity
@@ -165,11 +165,11 @@ class ClusterVersion:
                     )
                 )
 
-        # Whoever asked may give up meanwhile.
+        # The caller may be cancelled meanwhile.
         await asyncio.shield(self._node.spawn(remember(), "cluster version"))
 
     def must_speak(self, spoken: int) -> None:
-        """Raise `StoreError` for a program too old to be a member."""
+        """Raise `StoreError` if a binary is too old to be a member."""
         promised = self._node.identity.promised_version
         if spoken < promised:
             raise StoreError(

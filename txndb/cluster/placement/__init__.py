@@ -1,1 +1,1 @@
-"""Where replicas and leases are: repair, balance, merges, and members that leave."""
+"""Placement of replicas and leases: repair, rebalancing, merges and decommissioning."""

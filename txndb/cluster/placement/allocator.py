@@ -1,8 +1,8 @@
-"""Which replica of a range should move where, and who should lead it (G10, G11). Values in, a value out.
+"""Pure functions that choose which replica of a range should move where, and which should lead it (G10, G11).
 
-A set of voters is judged by its faults, gravest first: replicas on nodes that are dead or leaving, constraints not met,
-replicas that share a locality. A change must lessen them, or leave them equal and even out counts beyond a margin.
-Nothing is remembered between two choices, so a new leader goes on where the old one stopped.
+A set of voters is scored by its faults, worst first: replicas on nodes that are dead or leaving, unmet constraints,
+replicas that share a locality. A change must reduce them, or leave them equal and even out counts beyond a margin. No
+state is held between two choices, so a new leader continues where the old one stopped.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Reason(enum.IntEnum):
 
 
 class Change(NamedTuple):
-    """One voter more, one less, or one for another."""
+    """Adds a voter, removes one, or replaces one with another."""
 
     reason: Reason
     add: NodeId
@@ -60,7 +60,7 @@ class Change(NamedTuple):
 
 
 def faults(voters: Sequence[View], zone: Zone) -> tuple[int, ...]:
-    """Less is better."""
+    """Score a set of voters. Lower is better."""
     unmet = sum(
         max(0, (count or len(voters)) - sum(meets(one.locality, demands) for one in voters))
         for demands, count in zone.constraints
@@ -76,7 +76,7 @@ def faults(voters: Sequence[View], zone: Zone) -> tuple[int, ...]:
 
 
 def is_uneven(more: int, fewer: int) -> bool:
-    """Whether moving one is worth it: it must not turn the difference round."""
+    """Return whether moving one replica or lease is worthwhile. The move must not reverse the difference."""
     return more - fewer >= max(2, more * MARGIN_PERCENT // 100)
 
 
@@ -106,7 +106,7 @@ def _choose_swap(voters: Sequence[View], able: Sequence[View], zone: Zone, balan
     if out.dead or out.leaving:
         return Change(Reason.REPAIR if out.dead else Reason.DECOMMISSION, new.node, out.node)
     if not all(one.live for one in voters):
-        return None  # who is silent may be back in a moment (G10)
+        return None  # a silent node may be back in a moment (G10)
     before, then = faults(voters, zone), after((out, new))[0]
     if then < before:
         return Change(Reason.ZONE, new.node, out.node)
@@ -116,7 +116,7 @@ def _choose_swap(voters: Sequence[View], able: Sequence[View], zone: Zone, balan
 
 
 def change_towards(voters: Sequence[View], wanted: Sequence[View], leader: NodeId) -> Change | None:
-    """The next step to these very nodes. The leader goes last: its successor has to begin anew."""
+    """Return the next step towards exactly these nodes. The leader moves last, as its successor must start over."""
     new = [one for one in wanted if one not in voters]
     out = sorted((one for one in voters if one not in wanted), key=lambda one: one.node == leader)
     if not new or not out or not all(one.takes for one in wanted):
@@ -125,7 +125,7 @@ def change_towards(voters: Sequence[View], wanted: Sequence[View], leader: NodeI
 
 
 def choose_leader(me: View, others: Sequence[View], zone: Zone, load: int, *, balance: bool) -> View | None:
-    """Who of the other voters should lead a range with this load instead."""
+    """Choose the voter that should take over the lease of a range with this load, if any."""
 
     def rank(one: View) -> int:
         preferred = (
@@ -160,5 +160,5 @@ def _has_quorum(voters: Sequence[View]) -> bool:
 
 
 def views_of(nodes: Sequence[NodeId], views: Mapping[NodeId, View]) -> list[View]:
-    """Of a node that nobody has told of yet, nothing is assumed."""
+    """Return the views of these nodes, with an empty view for a node that is not known yet."""
     return [views.get(node) or View(node) for node in nodes]

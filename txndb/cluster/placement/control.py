@@ -1,4 +1,4 @@
-"""What SQL's statements about the cluster do (`txndb.sql.session.cluster.ClusterControl`)."""
+"""Carries out SQL's cluster administration statements (`txndb.sql.session.cluster.ClusterControl`)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from txndb.sql.session.cluster import RangeShape
 
 
 class Control:
-    """One node's."""
+    """Implements `ClusterControl` on one node."""
 
     def __init__(self, node: NodeRole, placement: Placement, nearby: NearbyReads) -> None:
         self._node = node
@@ -74,7 +74,7 @@ class Control:
         return [view.locality for view in self._placement.roster.views().values() if not view.leaving]
 
     def _must_be_met(self, zone: Zone) -> None:
-        """A slip of the pen must not pass for a rule that is kept."""
+        """Reject a constraint that no node matches, so that a typo is not taken for a rule in force."""
         for demands in (*(demands for demands, _ in zone.constraints), *zone.lease_preferences):
             if not any(meets(locality, demands) for locality in self._localities()):
                 hint = "See txndb_internal.nodes, and --locality."

@@ -1,8 +1,8 @@
-"""Members that leave (G12): what an operator may ask for, and the steps that follow by themselves.
+"""Decommissioning (G12): the operator's commands, and the steps that follow automatically.
 
 The stages are `txndb.cluster.policy.Stage`. Leaders move leases and replicas away as soon as they know of the first.
-The member that leads range 1 takes each further step when its condition holds, so none depends on whoever asked. A
-catalogue lease of the node is waited out as that of any silent one (D4).
+The member that leads range 1 takes each further step when its condition holds, so none depends on the session that
+asked. A catalog lease of the node is waited out like that of any silent node (D4).
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from txndb.ranges.descriptor import node_of
 from txndb.sql.catalog.store import descriptor_key
 
 STOPPING_US: Final = 60_000_000
-"""A node that has not stopped by then is refused all the same."""
+"""A node that has not stopped after this time is refused anyway."""
 
 
 class Decommissioner:
-    """One node's part."""
+    """Drains, decommissions and recommissions nodes."""
 
     def __init__(self, node: NodeRole, keeper: PolicyKeeper, roster: StorePool) -> None:
         self._node = node
@@ -39,7 +39,7 @@ class Decommissioner:
     # -- what operators ask for ----------------------------------------------------------------------------
 
     async def drain(self, one: NodeId) -> None:
-        """Have a node lead nothing until it is restarted, or called back."""
+        """Move all leases off a node until it is restarted or recommissioned."""
 
         def change(policy: Policy) -> Policy:
             incarnation = self._member(policy, one).incarnation
@@ -50,7 +50,7 @@ class Decommissioner:
         await self._keeper.change(change)
 
     async def decommission(self, one: NodeId) -> None:
-        """Have a node leave for good; to ask again changes nothing."""
+        """Start to remove a node permanently. This is idempotent."""
         zoned = sorted(self._node.policy.tables)
         rows = await self._node.snapshot().get([descriptor_key(table) for table in zoned]) if zoned else []
         dropped = {table for table, row in zip(zoned, rows, strict=True) if row is None}
@@ -64,7 +64,7 @@ class Decommissioner:
         await self._keeper.change(change)
 
     async def recommission(self, one: NodeId) -> None:
-        """Call a node back from either."""
+        """Cancel the draining or decommissioning of a node."""
 
         def change(policy: Policy) -> Policy:
             self._member(policy, one)
@@ -84,8 +84,8 @@ class Decommissioner:
         raise sql_error("42704", f"node {one} does not exist")
 
     def _must_be_spared(self, policy: Policy, one: NodeId, dropped: set[int]) -> None:
-        """The zone of a `dropped` table stays until its rows are collected, and is no reason."""
-        # By silence, not by reports: the node that replaces it may have joined this instant.
+        """Raise 55000 if some zone needs the node. Zones of `dropped` tables stay until GC, and do not count."""
+        # Judge by silence, not by reports: the node that replaces it may have only just joined.
         present = [v for v in self._roster.views().values() if self._roster.silent_us(v.node) < AWAY_US]
         staying = [v for v in present if v.node != one and policy.stage(v.node) is Stage.ACTIVE]
         for table_id in (0, *sorted(policy.tables.keys() - dropped)):
@@ -103,7 +103,7 @@ class Decommissioner:
     # -- what follows --------------------------------------------------------------------------------------
 
     def on_time(self) -> None:
-        """Called about once a second where range 1 is led."""
+        """Called about once a second on the leader of range 1."""
         leaving = {
             one: stage for one, stage in self._node.policy.stages.items() if stage < Stage.DECOMMISSIONED
         }

@@ -1,4 +1,4 @@
-"""What each node holds and is about to do. Asking for it wakes no range, and works where one has no leader."""
+"""Lists each node's replicas and queued work. The request wakes no range, and works for ranges without a leader."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SUBJECT: Final = "inventory"
 
 
 class Held(msgspec.Struct, array_like=True):
-    """One replica, by its own word."""
+    """The state of one replica, as it reports it."""
 
     range_id: RangeId
     replica: ReplicaId
@@ -33,7 +33,7 @@ class Held(msgspec.Struct, array_like=True):
 
 
 class Work(msgspec.Struct, frozen=True, array_like=True):
-    """Something that is done to a range in the background."""
+    """A background operation on a range."""
 
     queue: str
     range_id: RangeId
@@ -42,7 +42,7 @@ class Work(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Inventory(msgspec.Struct, frozen=True, array_like=True):
-    """One node's."""
+    """The replicas and the background work of one node."""
 
     node: NodeId
     held: list[Held]
@@ -50,7 +50,7 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
 
 
 def held_of(replica: Replica) -> Held:
-    """As it is now."""
+    """Describe a replica's current state."""
     held = Held(replica.range_id, replica.replica_id, replica.raft.term, replica.raft.quiesced)
     if (state := replica.state) is not None:
         held.descriptor, held.applied, held.closed_ts = state.descriptor, state.applied_index, state.closed_ts
@@ -61,7 +61,7 @@ def held_of(replica: Replica) -> Held:
 
 
 async def take_stock(node: NodeRole) -> list[Inventory]:
-    """Of the members that answer."""
+    """Return the inventories of the members that answer."""
     asked = [node.node, *(peer for peer in node.live_peers if peer not in node.store.absent)]
     answers = await gather([node.questions.ask(one, SUBJECT, True, Inventory) for one in sorted(asked)])
     return [answer for answer in answers if answer is not None]
@@ -77,5 +77,5 @@ def ranges_of(stock: list[Inventory], known: list[RangeDescriptor]) -> list[Rang
 
 
 def cover_all(ranges: list[RangeDescriptor]) -> bool:
-    """Whether none is missing."""
+    """Return whether the ranges cover the whole key space."""
     return [KEY_MIN, *(one.end for one in ranges)] == [*(one.start for one in ranges), KEY_MAX]

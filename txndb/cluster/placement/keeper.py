@@ -1,8 +1,8 @@
 """A node's copy of the cluster's policy.
 
-The truth is a row, changed by transactions. Whoever holds a replica of it finds it in its own engine, and members pass
-the newest they know to those that report an older one. So nobody reads it through a range, which may sleep, or be the
-one that needs repair. The copy is stored: a member that was refused stays refused over a restart (G12).
+The authoritative value is a row, changed by transactions. A node with a replica of it finds it in its own engine, and
+members send the newest they know to those that report an older one. So it is never read through its range, which may be
+quiescent or in need of repair. The copy is stored, so a refused member stays refused after a restart (G12).
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ decode_policy: Final = msgspec.msgpack.Decoder(Policy).decode
 
 
 def stored_policy(engine: Engine) -> Policy | None:
-    """The copy of a store."""
+    """Return the copy of the policy in a store."""
     value = engine.get(COPY_KEY)
     return None if value is None else decode_policy(value)
 
 
 def newer_of(one: Policy, other: Policy) -> Policy:
-    """With all that either refuses: a store that was recovered alone has refused members by itself (G13)."""
+    """Return the newer policy, plus the members that the other refuses: quorum recovery refuses some locally (G13)."""
     older, newer = (other, one) if one.version >= other.version else (one, other)
     lost = {node: stage for node, stage in older.stages.items() if stage >= Stage.REFUSED > newer.stage(node)}
     return replace(newer, stages=newer.stages | lost) if lost else newer
 
 
 class PolicyKeeper:
-    """`on_change` is called when `policy` is another one."""
+    """Holds a node's copy of the policy, and calls `on_change` when it changes."""
 
     def __init__(self, node: NodeRole, on_change: Callable[[], None]) -> None:
         self._node = node
@@ -55,18 +55,18 @@ class PolicyKeeper:
         self._row: bytes | None = None
 
     def refused(self) -> list[NodeId]:
-        """The nodes that nothing is taken from."""
+        """Return the nodes whose messages are ignored."""
         return [node for node, stage in self.policy.stages.items() if stage >= Stage.REFUSED]
 
     def on_time(self) -> None:
-        """Whoever changed the row may have died before it told anybody."""
+        """Read the local replica of the row: the node that changed it may have died before it announced that."""
         row, _ = mvcc.get(self._node.engine, ROW_KEY, NEWEST)
         if row is not None and row != self._row:
             self._row = row
             self.learn(decode_policy(row))
 
     def learn(self, told: Policy) -> None:
-        """Take over what is newer."""
+        """Adopt a policy if it is newer."""
         policy = newer_of(self.policy, told)
         if policy is not self.policy:
             self.policy = policy
@@ -99,7 +99,7 @@ class PolicyKeeper:
 
 
 def must_be_upgraded(node: NodeRole) -> None:
-    """Members of earlier releases know nothing of all this."""
+    """Raise 55000 if the cluster may have members of releases without placement."""
     if node.version_in_use < Since.PLACEMENT:
         raise sql_error(
             "55000", "this needs cluster version 3", hint="Finish the upgrade of all nodes first."

@@ -1,4 +1,4 @@
-"""Hands leases over: away from a node that drains or leaves, to where a zone prefers them, and for balance."""
+"""Transfers leases: away from a node that drains or leaves, to where a zone prefers them, and for balance."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from txndb.ranges import api
 from txndb.ranges.replica import Replica
 
 SETTLED_US: Final = 10_000_000
-"""For balance a lease moves only when it has stayed for so long."""
+"""A lease moves for balance only after it has stayed this long."""
 TRANSFERS_MAX: Final = 50
 SHARE: Final = 20
-"""For balance, one lease in so many moves in a turn: other nodes hand theirs to the same ones meanwhile."""
+"""One lease in this many moves for balance per round, since other nodes pick the same targets meanwhile."""
 
 
 def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, View]) -> None:
-    """One turn. The coldest go first: fewest notice that."""
+    """Run one round of lease transfers. The coldest ranges go first, which disturbs the fewest clients."""
     me, policy, now_us = views[node.node], node.policy, node.body.time.monotonic_us()
     held = [(replica.leaseholder, replica) for replica in leaders if replica.leaseholder is not None]
     moved = 0
@@ -45,7 +45,7 @@ def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, Vi
 
 
 def _hand_over(node: NodeRole, replica: Replica, heir: NodeId) -> bool:
-    """Only to one that has caught up: nothing is written until it has."""
+    """Transfer a lease, but only to a replica that has caught up: writes would stall until it has."""
     assert replica.state is not None
     here = replica.state.descriptor
     target = here.replica_on(heir)

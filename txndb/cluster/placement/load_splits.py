@@ -1,4 +1,4 @@
-"""Splits for the sake of placement: at the borders of zones, and where a busy range's load halves."""
+"""Splits for placement: at the boundaries of zones, and at the key that halves a busy range's load."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from txndb.ranges.leaseholder import Leaseholder
 from txndb.ranges.replica import Replica
 
 SAMPLING_S = 10.0
-"""A range must stay busy for so long."""
+"""A range must stay busy this long to be split."""
 COLD_SHARE: Final = 10
-"""Below this part of the load that splits it, a range is cold."""
+"""A range is cold below the load that splits it, divided by this."""
 COLD_LOAD_MAX: Final = 150
 
 
@@ -26,12 +26,12 @@ def is_cold(node: NodeRole, load: int) -> bool:
 
 
 class LoadSplitter:
-    """One node's."""
+    """Splits the ranges that one node leads by load and at zone boundaries."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self.cutting: dict[RangeId, str] = {}
-        """With the reason."""
+        """The ranges being split, each with the reason."""
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Called about once a second."""
@@ -46,7 +46,7 @@ class LoadSplitter:
                 holder.meter.warm_us = now_us
             after = bisect_right(borders, here.start)
             border = borders[after] if after < len(borders) and borders[after] < here.end else None
-            busy = 0 < load_max < load and bool(node.live_peers)  # alone, nobody could take a half
+            busy = 0 < load_max < load and bool(node.live_peers)  # a single node has no peer to take a half
             if (border or busy) and here.range_id not in self.cutting:
                 self.cutting[here.range_id] = "zone" if border else "load"
                 node.spawn(self._cut(holder, border), f"split r{here.range_id}")

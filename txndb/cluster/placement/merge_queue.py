@@ -2,11 +2,12 @@
 
 1. It moves its replicas to the left's nodes.
 2. It freezes its range, naming the left's generation.
-3. Every node confirms that it holds both, the right frozen, and has synced that. So whoever applies the merge finds it.
+3. Every node confirms that it holds both, the right frozen, and has synced that. So every replica that applies the
+   merge finds it.
 4. It asks the left to merge, or else to refuse. Either ends that generation, and only the left's log does.
 5. If a later generation of the left still ends where this very range begins, it thaws.
 
-Whoever finds itself leading a frozen range goes on with a refusal in step 4.
+A new leader of a frozen range continues with a refusal in step 4.
 """
 
 from __future__ import annotations
@@ -34,26 +35,27 @@ from txndb.txn.recovery import gather
 SUBJECT: Final = "neighbours"
 LOOK_S: Final = 0.02
 STEP_US: Final = 500_000
-"""For each step while the right is frozen: its clients wait meanwhile."""
+"""The timeout of each step while the right range is frozen, during which its clients wait."""
 ASK_US: Final = 3_000_000
 ALIGN_S: Final = 30.0
 HAND_OVER_S: Final = 2.5
-"""A leader that has moved its own replica away goes on reporting the wish, so that its successor takes it up."""
+"""A leader that has moved its own replica away reports the alignment this long, so that its successor resumes it."""
 DOUBLINGS_MAX: Final = 6
-"""Each try wakes both ranges: one that came to nothing is repeated ever more rarely."""
+"""Each attempt wakes both ranges, so failed ones back off exponentially."""
 PAUSE_US_MIN: Final = 500_000
-"""However short `range_merge_after` is: a refusal is written to the meta index, which may be what refuses the next."""
+"""The shortest pause between attempts, whatever `range_merge_after` is: a refusal is written to the meta index, and
+that write may cause the next refusal."""
 
 
 class Neighbours(msgspec.Struct, frozen=True, array_like=True):
-    """Do you hold these two, durably?"""
+    """Asks a node whether it durably holds both of these ranges."""
 
     left: RangeDescriptor
     right: RangeDescriptor
 
 
 class MergeQueue:
-    """One node's."""
+    """Merges the ranges that one node leads into their left neighbours."""
 
     def __init__(self, node: NodeRole, mover: ReplicateQueue, roster: StorePool) -> None:
         self._roster = roster
@@ -61,7 +63,7 @@ class MergeQueue:
         self._mover = mover
         self.merging: set[RangeId] = set()
         self._tries: dict[RangeId, tuple[int, int]] = {}
-        """How many there were, and when the last was."""
+        """For each range: the number of merge attempts, and the time of the last."""
         self.merged_count = 0
         node.questions.answer(SUBJECT, Neighbours, self._holds)
 
@@ -105,7 +107,7 @@ class MergeQueue:
                     self.merged_count += 1
                     self._node.body.event(f"range {range_id} is merged into its left neighbour")
                     return
-            with suppress(UnavailableError):  # the next turn goes on
+            with suppress(UnavailableError):  # the next round continues
                 await self._thaw(replica, holder)
         finally:
             self._mover.wishes.pop(range_id, None)
@@ -129,7 +131,7 @@ class MergeQueue:
         return await self._insist(left.start, api.Merge(left, right))
 
     async def _left_of(self, right: RangeDescriptor, key: bytes) -> api.Description:
-        """Of the range that holds the keys just below `right`, looked for from a lower key on."""
+        """Describe the range that holds the keys just below `right`, searching upwards from `key`."""
         sender = self._node.sender
         while True:
             found = await sender.describe(key, sender.deadline_us(ASK_US))
@@ -138,8 +140,8 @@ class MergeQueue:
                 return found
 
     async def _fits(self, left: api.Description, right: api.Description) -> bool:
-        """Together they must be far from a split. And a backup must hold both or neither: the result keeps only the
-        versions that both have kept."""
+        """Return whether two ranges may merge. Together they must be far from a split, and a backup must protect both
+        or neither, because the result retains only the versions that both have retained."""
         node, one, other = self._node, left.descriptor, right.descriptor
         if (
             not one.precedes(other)
@@ -176,7 +178,7 @@ class MergeQueue:
         return False
 
     async def _insist(self, key: bytes, request: api.Freeze | api.Merge) -> bool:
-        """Whether it was done, as soon as nobody is at work in the range."""
+        """Repeat the request until no transaction is active in the range, and return whether it succeeded."""
         sender = self._node.sender
         deadline_us = sender.deadline_us(STEP_US)
         while True:
@@ -190,7 +192,7 @@ class MergeQueue:
             self._node.store.propose(replica, ThawCommand(holder.term, right.generation))
 
     async def _is_refused(self, named: RangeDescriptor, right: RangeDescriptor) -> bool:
-        """Whether the left's log has gone on without the merge."""
+        """Return whether the left range's log has advanced without the merge."""
         sender = self._node.sender
         await sender.send(named.start, api.Merge(named, None), sender.deadline_us(ASK_US))
         left = (await self._left_of(right, named.start)).descriptor

@@ -1,4 +1,4 @@
-"""The parts of placement on one node, and when each has its turn. None has one before cluster version 3."""
+"""Composes and schedules the parts of placement on one node. None of them runs before cluster version 3."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from txndb.versions import Since
 
 
 class Placement:
-    """`on_policy` is called when the policy is another one."""
+    """The placement components of one node. `on_policy` is called when the policy changes."""
 
     def __init__(self, node: NodeRole, on_policy: Callable[[], None]) -> None:
         self._node = node
@@ -53,11 +53,11 @@ class Placement:
         )
 
     def on_news(self) -> None:
-        """Something has changed that should not wait for the next second."""
+        """Schedule a round for the next tick, because a change should not wait for the next second."""
         self._news = True
 
     def on_report(self, sender: NodeId, report: Report) -> None:
-        """A member has reported."""
+        """Record a member's report."""
         self._news |= self.roster.on_report(sender, report)
 
     def _spread_policy(self) -> None:
@@ -88,7 +88,7 @@ class Placement:
                 self.sender.on_peer_down(silent)
 
     def look_at(self, leaders: list[Replica]) -> None:
-        """Called after `on_time`, unless `slumber` skips the turn."""
+        """Run the queues over the ranges led here. Called after `on_time`, unless `backoff` skips the round."""
         if not self._is_on():
             return
         self._news = True

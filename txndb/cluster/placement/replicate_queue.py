@@ -22,37 +22,37 @@ from txndb.ranges.descriptor import SEQUENCE_MAX, RangeDescriptor, make_replica_
 from txndb.ranges.replica import Replica
 
 CHANGES_MAX: Final = 2
-"""At a time, so that one that takes long does not keep a repair waiting; of those for balance, one."""
+"""The most concurrent changes, so that a slow one does not delay a repair. At most one of them is for balance."""
 LEARNER_PATIENCE_US: Final = 8_000_000
-"""A learner's node may be silent for so long: its snapshot can go on afterwards."""
+"""How long a learner's node may be silent. Its snapshot can resume afterwards."""
 BALANCE_EVERY_US: Final = 900_000
-"""The reports that the next choice rests on must show the last one."""
+"""The pause between changes for balance, so that the reports reflect one before the next is chosen."""
 SEQUENCES_SPARED: Final = 1_000
-"""The last ids of a range's replicas are kept for changes that are needed."""
+"""The last replica ids of a range are reserved for changes that are necessary."""
 SHUNNED_US: Final = 250_000
 DOUBLINGS_MAX: Final = 14
-"""Each learner uses an id up. So a node that keeps failing as one, because the copy fills its disk perhaps, is passed
-over for ever longer: up to about an hour, or until it is restarted."""
+"""Each learner uses up an id. So a node that keeps failing as a learner, perhaps because the copy fills its disk, is
+skipped with exponential backoff: for up to about an hour, or until it is restarted."""
 
 
 class ReplicateQueue:
-    """One node's."""
+    """Adds, removes and moves the replicas of the ranges that one node leads."""
 
     def __init__(self, node: NodeRole, roster: StorePool) -> None:
         self._node = node
         self._roster = roster
         self.changing: dict[RangeId, Replica] = {}
         self.queue: list[tuple[Replica, Change]] = []
-        """What was due at the last survey and had to wait, in order."""
+        """The changes that were due at the last scan and had to wait, in order."""
         self.wishes: dict[RangeId, tuple[NodeId, ...]] = {}
-        """Where some ranges are to be, whatever the balance."""
+        """The nodes on which some ranges must be placed, regardless of balance."""
         self.changed_count = 0
         self._ended_us = 0
         self._failures: dict[tuple[NodeId, int], tuple[int, int]] = {}
-        """By node and incarnation: how many learners failed in a row, and until when it gets no other."""
+        """By node and incarnation: how many learners failed in a row, and until when it gets no new one."""
 
     def survey(self, leaders: list[Replica]) -> None:
-        """Look at all ranges, and begin what is most urgent."""
+        """Scan all ranges, and start the most urgent changes."""
         views = self._roster.views()
         for process, (_, until_us) in self._failures.items():
             if until_us > self._node.body.time.monotonic_us() and process == self._process(process[0]):
@@ -84,7 +84,7 @@ class ReplicateQueue:
 
     def _choose(self, here: RangeDescriptor, views: dict[NodeId, View], others: list[View]) -> Change | None:
         policy = self._node.policy
-        # Of equals the first goes, and that should not be the leader.
+        # Among equal voters the first is removed, and that should not be the leader.
         voters = sorted(views_of(here.nodes(), views), key=lambda one: one.node == self._node.node)
         return choose_change(voters, others, policy.zone_at(here.start), balance=policy.settings.rebalance)
 
@@ -128,7 +128,7 @@ class ReplicateQueue:
             self._exchange(replica, change, ())
 
     def go_on(self) -> bool:
-        """Take the next step of the changes under way; whether one has ended."""
+        """Take the next step of each change in progress, and return whether one has ended."""
         count = len(self.changing)
         for range_id, replica in list(self.changing.items()):
             holder, raft = replica.leaseholder, replica.raft
@@ -171,7 +171,7 @@ class ReplicateQueue:
             )
 
     def _propose(self, replica: Replica, config: Config) -> bool:
-        """False if it leads no more, or hands over: the next turn sees."""
+        """Propose a configuration. Returns False if the lease is lost or being transferred; the next round retries."""
         with suppress(UnavailableError):
             replica.reconfigure(config)
         self._node.store.carry_out(replica)
@@ -179,14 +179,14 @@ class ReplicateQueue:
 
 
 def _urgency(here: RangeDescriptor, change: Change, views: dict[NodeId, View]) -> tuple[int, ...]:
-    """Fewest live voters first. But a pair comes before a single one: it is stopped by the loss of either node."""
+    """Order by fewest live voters. But two replicas come before one, since the loss of either node stops the range."""
     live = sum(one.live for one in views_of(here.nodes(), views))
     gap = views[change.add].replicas - views[change.remove].replicas if change.reason is Reason.BALANCE else 0
     return change.reason, 0 if len(here.replicas) == 2 else live, gap, here.generation
 
 
 def describe(change: Change) -> str:
-    """For people."""
+    """Describe a change for operators."""
     if change.add and change.remove:
         return f"a replica moves from node {change.remove} to node {change.add}"
     return f"node {change.add} gets a replica" if change.add else f"node {change.remove} loses its replica"

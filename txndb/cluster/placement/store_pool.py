@@ -1,8 +1,8 @@
-"""Who is there, and how much each holds: members report to each other once a second, and when that changes.
+"""The liveness and load of all members, which report to each other once a second and whenever that changes.
 
 These reports, and the comparison of clocks, are all that an idle cluster sends. A node is *dead* when it has been
 silent for `node_dead_after` here and at a majority of the members (G10). Silence is counted only while this process
-runs: one that was stopped has heard nobody.
+runs, because a suspended process hears from no node.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ TURN_US_MAX: Final = 1_500_000
 
 
 class StorePool:
-    """One node's."""
+    """One node's view of the liveness and load of all members."""
 
     def __init__(self, node: NodeRole, keeper: PolicyKeeper) -> None:
         self._node = node
@@ -31,15 +31,16 @@ class StorePool:
         self.reports: dict[NodeId, Report] = {}
         self._silent_us: dict[NodeId, int] = {}
         self._heard: set[NodeId] = set()
-        """Since the last turn."""
+        """The members that have reported since the last round."""
         self._turn_us = node.body.time.monotonic_us()
         self._dead: dict[NodeId, list[NodeId]] = {}
-        """With the members that judged so: a node that joins to replace it does not open the case again."""
+        """The dead nodes, each with the members that judged it dead, so that a joining replacement does not reopen the
+        vote."""
         self._counted = (False, 0, 0, 0)
         self.stopping = False
 
     def on_report(self, sender: NodeId, report: Report) -> bool:
-        """Whether the sender is new, or back, or able again."""
+        """Record a report, and return whether its sender is new, is back, or can take replicas again."""
         node, before = self._node, self.reports.get(sender)
         self.reports[sender], self._silent_us[sender] = report, 0
         self._heard.add(sender)
@@ -52,7 +53,7 @@ class StorePool:
         return before is None or report.able > before.able
 
     def on_time(self) -> list[NodeId]:
-        """Called about once a second; who has just fallen silent."""
+        """Return the members that have just fallen silent. Called about once a second."""
         node, now_us = self._node, self._node.body.time.monotonic_us()
         passed_us, self._turn_us = min(now_us - self._turn_us, TURN_US_MAX), now_us
         others = [member.node for member in node.all_members() if member.node != node.node]
@@ -77,7 +78,7 @@ class StorePool:
         return away
 
     def count(self) -> None:
-        """Walk over the replicas here, for the next reports."""
+        """Count this node's replicas, leases and load for the next reports."""
         replicas = leases = load = 0
         receiving = False
         for slot in self._node.store.slots.values():
@@ -92,7 +93,7 @@ class StorePool:
         self._counted = (receiving, replicas, leases, load)
 
     def report(self, aligning: list[RangeId]) -> None:
-        """Tell the others."""
+        """Send this node's report to its peers."""
         node = self._node
         able = node.store.has_room and node.clock.within_bound() and not self.stopping
         silent = [one for one, us in self._silent_us.items() if us >= node.policy.settings.node_dead_after]
@@ -102,17 +103,17 @@ class StorePool:
             node.send(peer, report)
 
     def silent_us(self, member: NodeId) -> int:
-        """For how long nothing was heard of it."""
+        """Return how long a member has been silent."""
         return self._silent_us.get(member, 0)
 
     def is_live(self, member: NodeId) -> bool:
-        """Whether it reports."""
+        """Return whether a member is connected and reports."""
         reports = member in self.reports or self._node.version_in_use < Since.PLACEMENT
         connected = reports and member in self._node.live_peers
         return member == self._node.node or (connected and self.silent_us(member) < AWAY_US)
 
     def is_dead(self, member: NodeId) -> bool:
-        """Whether its replicas are to be replaced."""
+        """Return whether a member's replicas are to be replaced."""
         node = self._node
         if self.silent_us(member) < node.policy.settings.node_dead_after:
             return False
@@ -125,7 +126,7 @@ class StorePool:
         ]
 
     def aligned_by_others(self) -> set[RangeId]:
-        """What the other members report as `aligning`."""
+        """Return the ranges that the other members report as `aligning`."""
         others = [one for one in self.reports if one != self._node.node and self.is_live(one)]
         return {range_id for one in others for range_id in self.reports[one].aligning}
 
@@ -133,7 +134,7 @@ class StorePool:
         return judge == self._node.node or (self.is_live(judge) and member in self.reports[judge].silent)
 
     def views(self) -> dict[NodeId, View]:
-        """All members, and those that were."""
+        """Return the views of all current and former members."""
         views = {member.node: self._view(member) for member in self._node.all_members()}
         return views | {gone: View(gone, dead=True, leaving=True) for gone in self._keeper.refused()}
 

@@ -32,13 +32,13 @@ _COLUMNS: Final = {
     "queues": "node_id queue:text range_id running:bool detail:text",
     "zones": "table_id:oid table_name:text num_replicas constraints:text lease_preferences:text range_max_bytes",
 }
-"""Those without a type are numbers."""
+"""The columns of each table. A column without a type is an int8."""
 
 
 def shape_of(
     one: RangeDescriptor, leader: NodeId, policy: Policy, views: Mapping[NodeId, View]
 ) -> RangeShape:
-    """A replica is missing where there is a node that could have it."""
+    """Describe a range's replicas. A replica counts as missing only if there is a node that could hold it."""
     voters = one.sure_nodes()
     dead = [view.node for view in views_of(voters, views) if view.dead]
     learning = [node for node in map(node_of, one.config.members) if node not in voters]
@@ -48,14 +48,14 @@ def shape_of(
 
 
 class InternalTables:
-    """Each scan asks all nodes anew; one that does not answer is left out."""
+    """The tables of `txndb_internal`. Each scan asks all nodes, and leaves out those that do not answer."""
 
     def __init__(self, node: NodeRole, roster: StorePool) -> None:
         self._node = node
         self._roster = roster
 
     def tables(self) -> list[VirtualTable]:
-        """To be registered."""
+        """Return the virtual tables to register."""
         made: dict[str, Callable[[Catalog], Awaitable[Rows]]] = {
             "nodes": self._nodes,
             "ranges": self._ranges,
@@ -72,7 +72,7 @@ class InternalTables:
         ]
 
     async def _stock(self) -> tuple[list[Inventory], list[RangeDescriptor], dict[RangeId, Held]]:
-        """With the ranges, and the latest leader of each."""
+        """Return the inventories, the ranges, and the latest leader of each range."""
         stock = await take_stock(self._node)
         ranges = ranges_of(stock, self._node.sender.cache.descriptors())
         leaders = sorted((one for part in stock for one in part.held if one.leads), key=lambda one: one.term)

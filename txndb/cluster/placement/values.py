@@ -1,4 +1,4 @@
-"""Settings and zones as people write them, and back."""
+"""Parses and formats the values of cluster settings and zone options."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _DEMAND: Final = re.compile(r"[+-][^=,\[\]{}\"]+=[^,\[\]{}\"]+")
 
 
 class Kind(NamedTuple):
-    """`read` raises `ValueError` for a text that is not as `expected` says."""
+    """The type of a setting. `read` raises `ValueError` for text that does not match `expected`."""
 
     read: Callable[[str], Any]
     show: Callable[[Any], str]
@@ -37,7 +37,7 @@ class Kind(NamedTuple):
 
 
 def read_duration(text: str) -> int:
-    """Microseconds, of anything that is an interval."""
+    """Parse any interval into microseconds."""
     try:
         return sort_key(types.parse_text(INTERVAL, text))
     except TxndbError as error:
@@ -132,7 +132,7 @@ ZONE_OPTIONS: Final = {
 
 
 def kind_of(kinds: Mapping[str, Kind], name: str) -> Kind:
-    """Raises 42704 for a name that there is not."""
+    """Return the type of a setting or zone option. Raises 42704 for an unknown name."""
     if name not in kinds:
         what = "cluster setting" if kinds is SETTINGS else "zone option"
         raise sql_error("42704", f'unrecognized {what} "{name}"', hint=f"There are: {', '.join(kinds)}.")
@@ -140,7 +140,7 @@ def kind_of(kinds: Mapping[str, Kind], name: str) -> Kind:
 
 
 def read_value(kinds: Mapping[str, Kind], name: str, text: str) -> Any:
-    """Raises 22023 for a text that is none."""
+    """Parse the value of a setting or zone option. Raises 22023 if it is invalid."""
     kind = kind_of(kinds, name)
     if len(text) > TEXT_MAX:
         raise sql_error("54000", f'the value for "{name}" has more than {TEXT_MAX} characters')

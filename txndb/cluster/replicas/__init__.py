@@ -1,1 +1,1 @@
-"""The replicas of one node: kept, persisted, copied, split and cleaned up."""
+"""The replicas of one node: their persistence, snapshots, splits and removal."""

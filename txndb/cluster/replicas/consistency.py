@@ -1,8 +1,9 @@
 """Replicas compare their states in the background, and one that differs is rebuilt from the others.
 
-A leader puts a checksum command into its range's log. Each replica sums up its state as of that entry, a little at a
-time, and the leader collects the sums. Where a quorum agrees, a replica with another sum is made hollow: it serves
-nobody until a snapshot has filled it. Where none agrees, nothing is touched and the operator is told.
+A leader puts a checksum command into its range's log. Each replica computes a checksum of its state as of that entry, a
+little at a time, and the leader collects the checksums. Where a quorum agrees, a replica with another checksum is made
+uninitialized: it serves nothing until a snapshot has filled it. Where none agrees, nothing is touched and the
+difference is logged.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ from txndb.ranges.state import Effect
 STEP_BYTES: Final = 256 * 1024
 STEP_PAUSE_S: Final = 0.01
 COLLECT_S: Final = 5.0
-"""Others get so long, and twice the leader's own time, to have their sums."""
+"""Followers get this long, plus twice the leader's own time, to compute their checksums."""
 ASK_EVERY_S: Final = 0.2
 SUBJECT: Final = "checksum"
 
 
 class Comparison(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a replica for its sum at an index, or tells it the one that a quorum has."""
+    """Asks a replica for its checksum at an index, or sends it the checksum on which a quorum agrees."""
 
     range_id: RangeId
     replica: ReplicaId
@@ -43,7 +44,7 @@ class Comparison(msgspec.Struct, frozen=True, array_like=True):
 
 
 def summing(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """The SHA-256 of ever more of the pairs; the last one is that of all."""
+    """Yield the SHA-256 of growing prefixes of the pairs. The last one covers all pairs."""
     digest, size = hashlib.sha256(), 0
     for key, value in pairs:
         digest.update(len(key).to_bytes(4, "big") + key + len(value).to_bytes(4, "big") + value)
@@ -55,12 +56,12 @@ def summing(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
 
 
 class Consistency:
-    """One node's part."""
+    """Runs the consistency checks of one node, as leader and as follower."""
 
     def __init__(self, node: HoldingNode) -> None:
         self._node = node
         self._sums: dict[RangeId, tuple[int, asyncio.Task[bytes]]] = {}
-        """The last of each range, with its index."""
+        """The latest checksum of each range, with its index."""
         self._began_us = node.body.time.monotonic_us()
         self._last = RangeId(0)
         self.checking: set[RangeId] = set()
@@ -68,12 +69,12 @@ class Consistency:
         node.questions.answer(SUBJECT, Comparison, self._answer)
 
     def on_time(self, leaders: list[Replica]) -> None:
-        """Begin the next check when its turn has come: they are spread over the interval."""
+        """Start the next check when it is due. Checks are spread over the interval."""
         node = self._node
         every_us, now_us = node.policy.settings.consistency_check_interval, node.body.time.monotonic_us()
         if not every_us or self.checking or (now_us - self._began_us) * len(leaders) < every_us:
             return
-        # Not from the first range on: a node that is restarted often would never come to the last.
+        # Start at a random range: otherwise a node that restarts often would never reach the last one.
         last = self._last or leaders[node.body.rand.randrange(len(leaders))].range_id
         replica = next((one for one in leaders if one.range_id > last), leaders[0])
         self._began_us, self._last = now_us, replica.range_id
@@ -83,7 +84,7 @@ class Consistency:
                 node.store.propose(replica, ChecksumCommand(holder.term, holder.state.descriptor.generation))
 
     def on_command(self, replica: Replica, effect: Effect) -> None:
-        """A checksum command has applied."""
+        """Start computing the checksum after a checksum command has applied."""
         if replica.range_id in self._sums:
             self._sums[replica.range_id][1].cancel()
         task = self._node.spawn(_sum(effect.pairs or ()), f"checksum r{replica.range_id}")
@@ -130,7 +131,7 @@ class Consistency:
         return await self._node.questions.ask(node_of(question.replica), SUBJECT, question, bytes)
 
     async def _answer(self, asked: Comparison) -> bytes:
-        """Empty while there is none."""
+        """Return this replica's checksum, or b"" if there is none yet. Discard its state if a quorum disagrees."""
         slot, (index, task) = (
             self._node.store.slots.get(asked.range_id),
             self._sums.get(asked.range_id, (0, None)),

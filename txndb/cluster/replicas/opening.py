@@ -20,7 +20,7 @@ def open_log(
     segment_bytes: int = LOG_SEGMENT_BYTES,
     reserve_bytes: int = LOG_RESERVE_BYTES,
 ) -> RaftLog:
-    """Open or create the log, whose files are sealed at `segment_bytes`, with `reserve_bytes` kept aside (blocks).
+    """Open or create the log, whose files are sealed at `segment_bytes`, with `reserve_bytes` reserved (blocks).
 
     Raises `StoreError`, `CorruptionError`.
     """
@@ -33,7 +33,7 @@ def open_log(
 
 
 def reconcile_store(engine: Engine, log: RaftLog) -> None:
-    """Bring engine and log to one story; the caller syncs the engine and flushes the log before it serves.
+    """Make engine and log agree. The caller syncs the engine and flushes the log before it serves.
 
     Raises `CorruptionError` when they contradict each other.
     """
@@ -59,7 +59,7 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
 
 
 def _settle_absences(engine: Engine, log: RaftLog) -> set[int]:
-    """Pieces of snapshots go, and so do the logs of ranges that were merged away. The ranges that stay hollow."""
+    """Delete partial snapshots and the logs of ranges that were merged away. Returns the uninitialized ranges."""
     hollow: set[int] = set()
     known, batch = dict(log.replicas()), WriteBatch()
     for key, _ in engine.iterate(*keys.range_ids_span()):
@@ -76,7 +76,7 @@ def _settle_absences(engine: Engine, log: RaftLog) -> set[int]:
         elif log.replica(range_id, absence.replica_id).truncation_known:
             hollow.add(range_id)
         else:
-            batch.delete(key)  # it never had a state: it is as any replica that a message has created
+            batch.delete(key)  # it never had a state, like any replica that a message created
     if batch.ops:
         engine.write(batch)
     return hollow

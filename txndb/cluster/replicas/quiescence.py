@@ -1,4 +1,4 @@
-"""While all of a node's ranges sleep, a walk over them finds little: it is made the more rarely the more they are."""
+"""When all ranges of a node are quiescent, periodic scans back off: one skip per 100 ranges, at most 10."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ SKIPPED_MAX: Final = 10
 
 
 class ScanBackoff:
-    """Of one periodic walk."""
+    """The backoff of one periodic scan."""
 
     def __init__(self) -> None:
         self._skipped = 0
 
     def skips(self, store: Store) -> bool:
-        """Whether this turn is left out."""
+        """Return whether this scan is skipped."""
         skip = not store.awake and self._skipped < min(len(store.slots) // RANGES_A_TURN, SKIPPED_MAX)
         self._skipped = self._skipped + 1 if skip else 0
         return skip
 
     def rouse(self) -> None:
-        """The next turn is not."""
+        """Make sure that the next scan runs."""
         self._skipped = SKIPPED_MAX

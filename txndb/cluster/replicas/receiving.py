@@ -1,8 +1,8 @@
-"""The snapshot that a node receives, one at a time (rules P4, P5, G8, G9).
+"""Receives snapshots, one at a time (rules P4, P5, G8, G9).
 
-A small one is gathered in memory and replaces the replica's state in one batch. For a larger one the replica is made
-hollow, and the pieces are written in place as they come, behind a note that a restart deletes them by. The applied
-index comes last. What has arrived of a broken stream is kept for a while, for its sender to go on.
+A small snapshot is buffered in memory and replaces the replica's state in one batch. For a larger one the replica is
+made uninitialized, and the chunks are written in place as they arrive, behind a marker that makes a restart delete
+them. The applied index comes last. The data of a broken stream is retained for a while, so that its sender can resume.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ from txndb.versions import Since
 
 GATHERED_BYTES_MAX = 1024 * 1024
 SYNC_CHUNKS: Final = 16
-"""The engine is synced after so many, in its worker: else it has much to sync at once, with the loop waiting."""
+"""The engine is synced in its worker after this many chunks. Otherwise one large sync would block the loop."""
 PATIENCE_US: Final = 6_000_000
-"""A snapshot of which nothing came for so long gives way to any other."""
+"""A snapshot that has been idle this long gives way to any other."""
 KEPT_US: Final = 60_000_000
 REFUSED: Final = b"refused"
 
 
 class Arrival:
-    """A snapshot on its way to a replica."""
+    """A snapshot that a replica is receiving."""
 
     def __init__(self, slot: Slot, head: SnapshotHeader, incoming: IncomingSnapshot) -> None:
         self.slot = slot
         self.head = head
         self.incoming = incoming
         self.stream: Chain | None = None
-        """The one that may bring the next chunk."""
+        """The stream that may deliver the next chunk."""
         self.heard_us = 0
 
 
 class SnapshotReceiver:
-    """One node's."""
+    """Receives the snapshots of one node."""
 
     def __init__(self, node: HoldingNode, strays: ReplicaGC) -> None:
         self._node = node
@@ -50,7 +50,7 @@ class SnapshotReceiver:
         node.questions.answer(POSITION, SnapshotHeader, self._position)
 
     async def receive(self, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
-        """Take a stream. Raises `DamagedError` for anything but what was sent, `ProtocolError` for what is none."""
+        """Receive a stream. Raises `DamagedError` if it is corrupted, and `ProtocolError` if it is not a snapshot."""
         stream, store = Chain(), self._node.store
         head, incoming = read_header(stream.open(header))
         arrival = self._resume(head) if head.first_chunk else await self._begin(head, incoming)
@@ -68,7 +68,7 @@ class SnapshotReceiver:
             if arrival.stream is stream:
                 arrival.stream = None
         taken = store.on_snapshot(head.range_id, arrival.incoming, head.message)
-        await store.installed(head.range_id)  # its sender keeps the log behind it until then
+        await store.installed(head.range_id)  # the sender retains the log after the snapshot until then
         if self.arrival is arrival:
             self._give_up()
         return b"ok" if taken else REFUSED
@@ -85,7 +85,7 @@ class SnapshotReceiver:
         arrival = self.arrival
         if arrival is None or arrival.head.view != head.view or arrival.slot.is_replaced:
             return 0
-        arrival.stream = None  # whatever it still brings
+        arrival.stream = None  # ignore whatever the old stream still delivers
         return arrival.incoming.chunk_count
 
     def _resume(self, head: SnapshotHeader) -> Arrival | None:
@@ -100,14 +100,14 @@ class SnapshotReceiver:
         if slot is None or self._is_busy(head) or not self._give_up():
             return None
         if not slot.replica.raft.needs(head.message):
-            store.on_snapshot(head.range_id, incoming, head.message)  # Raft tells its leader what it has
+            store.on_snapshot(head.range_id, incoming, head.message)  # Raft reports its position to the leader
             return None
         arrival = self.arrival = Arrival(slot, head, incoming)
         await self._clear_the_way(arrival)
         return arrival if self.arrival is arrival and store.may_hold(slot, incoming.descriptor) else None
 
     def _is_busy(self, head: SnapshotHeader) -> bool:
-        """Whether another range's snapshot is coming, or worth waiting for."""
+        """Return whether another range's snapshot is arriving, or is worth waiting for."""
         other = self.arrival
         if (
             other is None
@@ -118,8 +118,8 @@ class SnapshotReceiver:
         return other.stream is not None or other.incoming.in_place
 
     async def _clear_the_way(self, arrival: Arrival) -> None:
-        """A range that was merged into this one goes with the state that it was kept for (G14). Of any other replica
-        in the way, it is asked whether it still is one."""
+        """Deal with overlapping replicas. One that was merged into this range is destroyed along with the state that
+        needed it (G14). Any other is passed to replica GC."""
         store, slot, coming = self._node.store, arrival.slot, arrival.incoming.descriptor
         for other in list(store.slots.values()):
             state = other.replica.state
@@ -133,7 +133,7 @@ class SnapshotReceiver:
                     await asyncio.shield(ending)
 
     async def _take(self, arrival: Arrival, chunk: bytes) -> bool:
-        """False: the snapshot is given up."""
+        """Store the next chunk. Returns False if the snapshot is abandoned."""
         store, slot, incoming = self._node.store, arrival.slot, arrival.incoming
         incoming.take(chunk)
         arrival.heard_us = self._now_us()
@@ -155,8 +155,8 @@ class SnapshotReceiver:
         return True
 
     def _is_gathered(self, arrival: Arrival) -> bool:
-        """Earlier releases could not open a store with pieces in it. A frozen range is small, and its left neighbour
-        may need its state at any moment."""
+        """Return whether the snapshot stays in memory. Earlier releases cannot open a store with a partial snapshot. A
+        frozen range is small, and its left neighbour may need its state at any moment."""
         state, incoming = arrival.slot.replica.state, arrival.incoming
         frozen = state is not None and state.freeze is not None and state.descriptor == incoming.descriptor
         return (
@@ -166,7 +166,8 @@ class SnapshotReceiver:
         )
 
     def _give_up(self) -> bool:
-        """Forget the snapshot, and delete its pieces if they have not become a state. False while that is open."""
+        """Forget the snapshot, and delete its chunks unless they were installed. Returns False while it is
+        installing."""
         arrival = self.arrival
         if arrival is not None:
             if arrival.slot.is_replaced:

@@ -1,4 +1,4 @@
-"""Records what becomes of requests at a node while somebody traces. It only looks: a traced run is the same run."""
+"""Records the handling of requests on a node during a trace. It only observes, so tracing does not change a run."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from txndb.txn.tracing import SYNC, TRACED, WORK, Span
 
 
 class Recorder:
-    """Of all statements: which are the traced one's is known at its gateway only."""
+    """Records the spans of all statements: only the gateway knows which belong to the traced one."""
 
     def __init__(self, node: int, now_us: Callable[[], int]) -> None:
         self._node = node
         self.now_us = now_us
         self.spans: list[Span] = []
         self._open: dict[int, dict[Handle, Span]] = {}
-        """By range: the requests that are not answered yet, with what they do now."""
+        """For each range: the unanswered requests, each with its current span."""
         self._syncing: list[Span] = []
 
     def begin(self, kind: str, range_id: int, request: api.Request, call: tuple[int, int] | None) -> Span:
-        """A span from now on, to be given to `end`."""
+        """Start a span, which must be passed to `end`."""
         own = call is None or call[0] == self._node
         return Span(
             self._node, kind, type(request).__name__, range_id, self.now_us(), 0, TRACED.get() * own, call
@@ -34,7 +34,7 @@ class Recorder:
         self.spans.append(replace(span, end_us=self.now_us()))
 
     def handle(self, replica: Replica, request: api.Request, handle: Handle) -> api.Response | None:
-        """`replica.handle`, watched."""
+        """Call `replica.handle` and record it."""
         span = self.begin(WORK, replica.range_id, request, handle if isinstance(handle, tuple) else None)
         response = replica.handle(request, handle)
         if response is None:
@@ -45,7 +45,7 @@ class Recorder:
         return response
 
     def look_at(self, replica: Replica) -> None:
-        """After a step of a replica: who has been answered, or waits for something else."""
+        """After a step of a replica, end the spans of requests that were answered or now wait for something else."""
         waiting = self._open.get(replica.range_id)
         if waiting:
             reasons = replica.leaseholder.reasons() if replica.leaseholder is not None else {}

@@ -1,7 +1,7 @@
-"""Replicas that their range has left behind: removed, or merged away, without having applied that (G5).
+"""Replica GC: removes replicas that were removed from their range, or merged away, without applying that (G5).
 
-Silence, a newer descriptor and a snapshot that finds its place taken only raise the question. It is put to the
-leaseholder of the replica's start key, and nothing but that one's answer ends the replica.
+Silence, a newer descriptor or an overlapping snapshot only make a replica a suspect. The leaseholder of the replica's
+start key is then asked, and only its answer destroys the replica.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ASKING_MAX: Final = 8
 
 
 class ReplicaGC:
-    """One node's."""
+    """Finds and destroys the obsolete replicas of one node."""
 
     def __init__(self, node: HoldingNode) -> None:
         self._node = node
@@ -41,7 +41,7 @@ class ReplicaGC:
         self._ask_next()
 
     def on_descriptor(self, told: RangeDescriptor) -> None:
-        """Somebody has described a range."""
+        """Suspect the local replica if a descriptor from a peer has removed it."""
         slot = self._node.store.slots.get(told.range_id)
         if slot is not None and told.has_removed(slot.replica.replica_id):
             self.suspect(told.range_id)
@@ -72,7 +72,7 @@ class ReplicaGC:
                 self._node.spawn(self._ask(slot, known), f"stray r{range_id}")
 
     def _known(self, slot: Slot) -> RangeDescriptor | None:
-        """A replica that never had a state knows of its range what routing does."""
+        """Return the last known descriptor. For a replica that never had a state, it comes from the range cache."""
         range_id = slot.replica.range_id
         return self._node.store.last_descriptor_of(range_id) or self._node.sender.cache.of_range(range_id)
 
@@ -83,7 +83,7 @@ class ReplicaGC:
                 if state is None or self.kept_for(state) is None:
                     self._node.store.destroy(slot)
         except TxndbError:
-            slot.replica.wake()  # asleep it would never ask again
+            slot.replica.wake()  # a quiescent replica would never be checked again
             self._node.store.carry_out(slot.replica)
         finally:
             self._asking.discard(known.range_id)

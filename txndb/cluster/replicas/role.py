@@ -1,4 +1,4 @@
-"""What the parts around a store need of their node."""
+"""The interface through which the components around a store use their node."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ class HoldingNode(Gateway, Protocol):
 
     @property
     def store(self) -> Store:
-        """The replicas; there once the node has an identity."""
+        """The replicas. They exist once the node has an identity."""
 
     @property
     def policy(self) -> Policy:
-        """What operators have decided, as far as known here."""
+        """The cluster's policy, as far as this node knows it."""

@@ -1,9 +1,9 @@
-"""The snapshots that a node sends: one at a time, at a bounded rate, going on where a stream broke (G8).
+"""Sends snapshots: one at a time, at a limited rate, resuming where a stream broke (G8).
 
 Invariants:
-1. Raft is told the end of each sending that was taken on, however it ended, for it waits for that.
-2. The log behind a snapshot stays within what the leader keeps: past half of that, the snapshot goes at full speed and
-   writes are slowed down, ever more.
+1. The end of every accepted snapshot request is reported to Raft, however it ended, because Raft waits for that.
+2. The log after a snapshot stays within what the leader retains. Past half of that, the snapshot runs at full speed and
+   writes are throttled increasingly.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from txndb.ranges.replica import Replica
 from txndb.versions import Since
 
 STALL_S: Final = 30.0
-"""A stream of which nobody takes the next chunk for so long is given up; while it moves it takes what it takes."""
+"""A stream is abandoned if its next chunk is not accepted for this long. There is no limit while it progresses."""
 RESUME_S: Final = 5.0
-"""So long the receiver of a broken stream is asked how far it got."""
+"""How long the receiver of a broken stream is asked how far it got."""
 ASK_EVERY_S: Final = 0.25
 RESUMED_CHUNKS_MIN = 8
-"""A shorter stream begins anew."""
+"""A shorter stream starts over."""
 ROOM_S: Final = 10
-"""Writes that are slowed down would fill the rest of the kept log in this time."""
+"""Throttled writes would fill the rest of the retained log in this time."""
 
 
 class SnapshotSender:
-    """One node's."""
+    """Sends the snapshots of one node."""
 
     def __init__(self, node: HoldingNode) -> None:
         self._node = node
@@ -40,18 +40,18 @@ class SnapshotSender:
         self.waiting: dict[tuple[RangeId, ReplicaId], Replica] = {}
         self.sent_bytes = self.resumed_count = 0
         self._bound: asyncio.Timeout | None = None
-        """Of the stream that runs."""
+        """The timeout of the running stream."""
         self._running = False
 
     def start(self, replica: Replica, to: ReplicaId) -> None:
-        """A follower needs a snapshot."""
+        """Queue a snapshot for a follower."""
         self.waiting[replica.range_id, to] = replica
         if not self._running:
             self._running = True
             self._node.spawn(self._send_all(), "snapshots")
 
     def on_peer_down(self, peer: NodeId) -> None:
-        """A node is out of reach: the answers of what is sent there will not come any more."""
+        """Fail the snapshots for an unreachable node, whose responses will not arrive."""
         for key in [key for key in self.waiting if node_of(key[1]) == peer]:
             self._report(self.waiting.pop(key), key[1], 0)
         if self.under_way is not None and node_of(self.under_way[1]) == peer:
@@ -78,7 +78,7 @@ class SnapshotSender:
         self._node.store.mark(replica)
 
     async def _send(self, replica: Replica, to: ReplicaId) -> int:
-        """The index of what the receiver took; 0: nothing."""
+        """Send a snapshot and return its index, or 0 if the receiver did not accept it."""
         body, outgoing = self._node.body, OutgoingSnapshot(self._node.engine, replica, to)
         proposed, position = replica.proposed_bytes, 0
         while True:
@@ -101,7 +101,7 @@ class SnapshotSender:
             self.resumed_count += 1
 
     async def _position(self, replica: Replica, outgoing: OutgoingSnapshot) -> int:
-        """How many chunks the receiver has; 0 if it does not say, or that is of no use."""
+        """Return how many chunks the receiver has, or 0 if it does not answer or resuming is pointless."""
         if self._node.version_in_use < Since.STREAMED_SNAPSHOTS:
             return 0
         loop, to = asyncio.get_running_loop(), outgoing.head.message.to
@@ -116,7 +116,7 @@ class SnapshotSender:
     async def _paced(
         self, replica: Replica, outgoing: OutgoingSnapshot, proposed: int
     ) -> AsyncIterator[bytes]:
-        """`proposed`: the replica's count of bytes when the view was made."""
+        """Yield the chunks at the permitted rate. `proposed` is `replica.proposed_bytes` when the view was made."""
         loop, kept = asyncio.get_running_loop(), self._node.options.raft.keep_bytes
         message = outgoing.head.message
         async for chunk in outgoing.chunks():
@@ -137,7 +137,7 @@ class SnapshotSender:
 
 
 def _is_due(replica: Replica, to: ReplicaId) -> bool:
-    """A learner gets no state from before it was added: it could not replay a merge."""
+    """Return whether to send. A learner gets no state from before it was added: it could not replay a merge."""
     if replica.state is None or not replica.raft.awaits_snapshot(to):
         return False
     return to in replica.state.descriptor.learners or to not in replica.raft.config.learners

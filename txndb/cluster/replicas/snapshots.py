@@ -1,10 +1,10 @@
-"""A range's snapshot as it travels: a header, lists of pairs, and last how many pairs there were (rules P4, G8).
+"""A range's snapshot on the wire: a header, lists of pairs, and last how many pairs there were (rules P4, G8).
 
 The sender makes all its iterators in one step of the loop, so they see one engine state: an iterator pins its view.
 Header and chunks are a chain of checksums, whatever carries them (`txndb.cluster.wire.envelopes`). A stream that broke
-goes on under a new header, which names the same view and the first chunk that follows.
+resumes under a new header, which names the same view and the first chunk that follows.
 
-Invariant: an `IncomingSnapshot` that is whole has taken what `OutgoingSnapshot` saw; anything else raises.
+Invariant: an `IncomingSnapshot` that is complete has received what `OutgoingSnapshot` saw; anything else raises.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from txndb.storage.engine import Engine
 
 CHUNK_BYTES = 256 * 1024
 CHUNKS_KEPT = 16
-"""So many of those sent last can be sent again: more than any transport has under way."""
+"""How many of the last chunks can be resent. This is more than any transport has in flight."""
 POSITION = "snapshot position"
-"""The question how many chunks of a view have arrived."""
+"""The subject of the request for how many chunks of a view have arrived."""
 
 Pairs = list[tuple[bytes, bytes]]
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
-    """What precedes the pairs: the Raft message to step when they have arrived, and the range's own state."""
+    """The start of a snapshot: the Raft message to step when the pairs have arrived, and the range's own state."""
 
     range_id: RangeId
     message: SnapshotMessage
@@ -45,7 +45,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def view(self) -> tuple[RangeId, SnapshotMessage]:
-        """One leader's state at one index: the same chunks, whenever they are sent."""
+        """Identifies one leader's state at one index, which yields the same chunks whenever it is sent."""
         return self.range_id, self.message
 
 
@@ -74,7 +74,7 @@ class OutgoingSnapshot:
         self.go_on_from(0)
 
     def go_on_from(self, position: int) -> bool:
-        """Make `header` and `chunks` those of a stream that begins with this chunk, if that can still be had."""
+        """Reset `header` and `chunks` to a stream that starts at this chunk. Returns False if it is no longer held."""
         if not 0 <= self.read_count - position <= len(self._kept):
             return False
         self._again = list(self._kept)[len(self._kept) - (self.read_count - position) :]
@@ -83,7 +83,7 @@ class OutgoingSnapshot:
         return True
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """What follows `header`. To be asked for once after each."""
+        """Yield the chunks that follow `header`. Call it once for each header."""
         for chunk in self._again:
             yield self._chain.seal(chunk)
         for chunk in self._unread:
@@ -108,22 +108,22 @@ def _in_chunks(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
 
 
 class IncomingSnapshot:
-    """What has arrived of a snapshot."""
+    """The part of a snapshot that has arrived."""
 
     def __init__(self, descriptor: RangeDescriptor, settings: bytes, applied: bytes) -> None:
         self.descriptor = descriptor
         self.settings = settings
         self.applied = applied
         self.pairs: Pairs = []
-        """Those that are not in the engine yet."""
+        """The pairs that are not in the engine yet."""
         self.in_place = False
-        """Whether any are."""
+        """Whether any pairs were written to the engine."""
         self.chunk_count = self.size_bytes = 0
         self._pair_count = 0
         self._announced: int | None = None
 
     def take(self, chunk: bytes) -> None:
-        """The next chunk, out of its envelope."""
+        """Add the next chunk, without its envelope."""
         try:
             found = _decode_chunk(chunk)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -139,13 +139,13 @@ class IncomingSnapshot:
             self._pair_count += len(found)
 
     def must_be_whole(self) -> None:
-        """Its stream has ended."""
+        """Raise `DamagedError` unless the stream ended with the right number of pairs."""
         if self._announced != self._pair_count:
             raise DamagedError("a snapshot arrived without its end")
 
 
 def read_header(header: bytes) -> tuple[SnapshotHeader, IncomingSnapshot]:
-    """A header, out of its envelope, and its snapshot without a pair. Raises `ProtocolError` if it is none."""
+    """Decode a header, without its envelope, and start its snapshot. Raises `ProtocolError` if it is malformed."""
     try:
         head = _decode_header(header)
         descriptor, applied = read_settings(head.settings).descriptor, read_applied(head.applied)

@@ -1,16 +1,17 @@
-"""All replicas of one node: the flush loop that persists, sends and applies, snapshots, compaction, births and ends.
+"""All replicas of one node: the flush loop that persists, sends and applies, snapshots, compaction, splits, removal.
 
 The loop. Whatever a turn of the event loop brought – proposals, messages, ticks – marks replicas. `_pump` takes one
 `Ready` of each marked replica; those with something to persist go into one flush of the shared Raft log, in a worker,
 while the next turn collects the next flush (group commit). When the flush is durable their messages are sent and their
-committed entries applied (rule P1). One Ready a replica is outstanding at a time, so the order of a range never breaks.
+committed entries applied (rule P1). One Ready per replica is outstanding at a time, so the order of a range never
+breaks.
 
 Invariants:
 1. Nothing of a Ready is sent or applied before it is durable (P1).
 2. A replica's creation is synced in the engine before any log record or message presumes it (P5).
 3. A log is truncated only below an index that is durable in the engine: applied read first, then synced, then cut (P3).
-4. No key belongs to two replicas here, be they whole, in pieces, being born or ending (P5).
-5. A replica ends with its tombstone, synced; then its data goes (G5). After a merge the engine is synced first (P3).
+4. No key belongs to two replicas here, including partial snapshots and replicas being created or destroyed (P5).
+5. A replica's tombstone is synced before its data is deleted (G5). After a merge the engine is synced first (P3).
 
 It knows ranges, not routing; `txndb.cluster.node` owns it and gives it the network.
 """
@@ -91,7 +92,7 @@ WAKE_MIN_US = 50
 
 
 class StoreNode(Protocol):
-    """What a store needs of its node."""
+    """The part of a node that `Store` uses."""
 
     def send(self, to: NodeId, item: Any) -> None:
         """Queue an item for a peer."""
@@ -100,7 +101,7 @@ class StoreNode(Protocol):
         """Answer a peer's request."""
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
-        """Tell an entry's gateway that it lost."""
+        """Notify an attempt's gateway that it was wounded."""
 
     def on_serving(self, replica: Replica) -> None:
         """A replica became a serving leaseholder."""
@@ -109,13 +110,13 @@ class StoreNode(Protocol):
         """A range's descriptor changed here."""
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:
-        """A piece of garbage collection applied; `effect.resume` is where the next one starts."""
+        """A batch of garbage collection applied. `effect.resume` is where the next one starts."""
 
     def on_checksum(self, replica: Replica, effect: Effect) -> None:
         """A checksum command applied."""
 
     def on_superseded(self, range_id: RangeId) -> None:
-        """A leader speaks to a later replica of a range than the one that is here."""
+        """A leader has addressed a later replica of a range than the one on this node."""
 
     def start_snapshot(self, replica: Replica, to: ReplicaId) -> None:
         """A follower needs a snapshot."""
@@ -125,7 +126,7 @@ class StoreNode(Protocol):
 
 
 class Slot:
-    """A replica with what the flush loop keeps beside it."""
+    """A replica together with its state in the flush loop."""
 
     __slots__ = (
         "gone",
@@ -148,27 +149,27 @@ class Slot:
         self.marked = False
         self.outstanding: Ready | None = None
         self.incoming: IncomingSnapshot | None = None
-        """A received snapshot, that Raft has accepted."""
+        """A received snapshot that Raft has accepted."""
         self.timer: asyncio.Handle | None = None
         self.timer_due_s = 0.0
-        """When `timer` is due; uvloop's handle of a timer that is due at once does not know."""
+        """When `timer` is due. The handle that uvloop returns for an immediate timer does not say."""
         self.installing: RangeDescriptor | None = None
-        """Of a snapshot that is in the engine, or about to be, and that `replica.state` does not show yet."""
+        """The descriptor of a snapshot that is in the engine, or about to be, but not yet in `replica.state`."""
         self.settled: asyncio.Future[None] | None = None
-        """Who waits for it to be in place, or refused."""
+        """Completes when the snapshot is installed or refused."""
         self.idle: asyncio.Future[None] | None = None
-        """Who waits for the outstanding Ready to end."""
+        """Completes when the outstanding Ready is finished."""
         self.partial: RangeDescriptor | None = None
-        """Of a snapshot whose pieces are being written in place."""
+        """The descriptor of a snapshot whose chunks are being written in place."""
         self.gone = False
 
     @property
     def is_replaced(self) -> bool:
-        """Whether a whole snapshot is about to take the place of its state."""
+        """Whether a complete snapshot is about to replace the replica's state."""
         return self.incoming is not None or self.installing is not None
 
     def claims(self) -> list[RangeDescriptor]:
-        """Where it has keys in the engine, or is about to."""
+        """Return the descriptors under which the replica has keys in the engine, or is about to."""
         state, incoming = self.replica.state, self.incoming
         held = (state and state.descriptor, incoming and incoming.descriptor, self.installing, self.partial)
         return [one for one in held if isinstance(one, RangeDescriptor)]
@@ -201,7 +202,7 @@ class Store:
         self.node = node
         self.slots: dict[RangeId, Slot] = {}
         self.awake: dict[Slot, None] = {}
-        """At least those that do not sleep; only they have timers."""
+        """Contains at least the replicas that are not quiescent. Only these are ticked."""
         self._owner = owner
         self._compile = compile_program
         self._raft_options = raft_options
@@ -218,7 +219,7 @@ class Store:
         """Replicas that are being destroyed, with the keys they still claim."""
         self._closed = False
         self._room = Room()
-        """As last looked at by `look_at_disk`."""
+        """The state of the disk at the last `check_disk`."""
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
         self.stalled_s = 0.0
@@ -230,12 +231,12 @@ class Store:
 
     @property
     def has_room(self) -> bool:
-        """Whether the disk has room for new data; without, others had better lead (P1)."""
+        """Whether the disk has room for new data. If not, other nodes should hold the leases (P1)."""
         return self._room.is_left
 
     @property
     def takes_entries(self) -> bool:
-        """Whether it has room for what other leaders send."""
+        """Whether the disk has room for the entries that other leaders send."""
         return self._room.for_entries
 
     @property
@@ -257,7 +258,7 @@ class Store:
         return self._room.for_entries and not self.is_stalled
 
     def write(self, batch: WriteBatch) -> None:
-        """Write to the engine. A failure is the end of this node (P1), not an answer to whoever asked."""
+        """Write to the engine. A failure ends this node (P1); it is not reported as the answer to a request."""
         try:
             self.engine.write(batch)
         except (OSError, TxndbError) as error:
@@ -265,7 +266,7 @@ class Store:
             raise
 
     async def sync(self) -> None:
-        """Make the engine durable; a failure is as there."""
+        """Make the engine durable. A failure ends this node, as in `write`."""
         try:
             await self.body.engine_io.run(self.engine.sync)
         except (OSError, TxndbError) as error:
@@ -293,7 +294,7 @@ class Store:
 
     def _open_replica(self, range_id: RangeId, replica_id: ReplicaId, state: RangeState | None) -> Slot:
         log = self.log.replica(range_id, replica_id)
-        newborn = log.hard_state()[0] == 0  # it never answered anyone: no promise to keep (L3)
+        newborn = log.hard_state()[0] == 0  # it never answered a message, so it has made no promise (L3)
         if state is not None and not log.truncation_known:
             known_term, known_vote, known_commit = log.hard_state()
             log.reset(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM)
@@ -344,8 +345,7 @@ class Store:
                 self._carry_out(slot)
 
     def drop_dead(self, replica: Replica, attempt: AttemptId) -> Prepared | None:
-        """An attempt's gateway has forgotten it, or is dead (K5): what has to be recovered, if anything was
-        prepared."""
+        """Drop an attempt whose gateway forgot it or is dead (K5). Returns its prepare record, if any, to recover."""
         if replica.leaseholder is None:
             return None
         record = replica.leaseholder.drop_dead(attempt)
@@ -353,12 +353,12 @@ class Store:
         return record
 
     def propose(self, replica: Replica, command: Command) -> None:
-        """Have a leader propose a command of the node's own. Raises a `TxndbError` if it leads no more."""
+        """Propose one of the node's own commands. Raises a `TxndbError` if the replica is no longer the leader."""
         replica.propose(command)
         self.carry_out(replica)
 
     def on_raft(self, envelope: RaftEnvelope) -> None:
-        """A Raft message from a peer."""
+        """Step a Raft message from a peer."""
         message: AnyMessage = envelope.message
         slot = self.slot_of(envelope.range_id, message.to)
         if slot is None or isinstance(message, SnapshotMessage):
@@ -369,7 +369,7 @@ class Store:
         self._carry_out(slot)
 
     def slot_of(self, range_id: RangeId, to: ReplicaId) -> Slot | None:
-        """Whom a message is for. It may create a replica that keeps its vote, unless a tombstone covers its id (P5)."""
+        """Find a message's recipient, creating a replica to hold its vote unless a tombstone covers its id (P5)."""
         slot = self.slots.get(range_id)
         if slot is not None and slot.replica.replica_id == to:
             return slot
@@ -384,7 +384,7 @@ class Store:
     # -- what replicas want done ---------------------------------------------------------------------------
 
     def carry_out(self, replica: Replica) -> None:
-        """Do what a replica wants done; called after each step that was not taken through this store."""
+        """Process a replica's outputs. Call it after each step that was not taken through this store."""
         slot = self.slots.get(replica.range_id)
         if slot is not None and slot.replica is replica:
             self._carry_out(slot)
@@ -411,7 +411,7 @@ class Store:
         self._owner.wound_notice(output.entry, output.why)
 
     def _wake_in(self, slot: Slot, output: WakeIn) -> None:
-        """One timer a replica: the earliest that was asked for; what is due later is asked for again then."""
+        """Set the replica's only timer to the earliest request. Later ones are requested again when it fires."""
         due_s = self._loop.time() + max(output.delay_us, WAKE_MIN_US) / 1e6
         if slot.timer is not None:
             if slot.timer_due_s <= due_s:
@@ -427,7 +427,7 @@ class Store:
             self._carry_out(slot)
 
     def mark(self, replica: Replica) -> None:
-        """The replica's Raft machine has something ready."""
+        """Schedule a replica whose Raft state machine has a Ready."""
         slot = self.slots.get(replica.range_id)
         if slot is not None and slot.replica is replica:
             self._mark(slot)
@@ -459,7 +459,7 @@ class Store:
         self._owner.on_checksum(slot.replica, output.effect)
 
     def _on_born(self, slot: Slot, output: SplitApplied) -> None:
-        """The right half begins once the batch that made it is synced (P5)."""
+        """Start the right half of a split once the batch that created it is synced (P5)."""
         right, state = output.right, slot.replica.state
         self._births[right.range_id] = right
         if state is not None:
@@ -488,8 +488,8 @@ class Store:
         state = RangeState.load(self.engine, right.range_id)
         if state is None:
             raise InternalError(f"the split left no state of range {right.range_id}")
-        # A message may have created the replica before its split applied: its vote stays (P5). What it was told since
-        # its last flush goes unanswered: its successor does not know of it, and might vote otherwise in the same term.
+        # A message may have created the replica before its split applied. Its vote stays (P5), but messages since its
+        # last flush go unanswered: its successor does not know of them, and might vote differently in the same term.
         if old is not None:
             old.gone = True
         slot = self._open_replica(right.range_id, state.replica_id, state)
@@ -499,15 +499,15 @@ class Store:
         self._owner.on_descriptor(right)
 
     def _is_stillborn(self, right: RangeDescriptor, old: Slot | None) -> bool:
-        """Whether the right half's story here is past its split already (P5)."""
+        """Return whether this store's replica of the right half has already moved past the split (P5)."""
         mine = right.replica_on(self.node) or 0
         if right.range_id in self._ending or self.log.tombstone_of(right.range_id) >= mine:
             return True
         return old is not None and (old.replica.replica_id != mine or old.replica.raft.hollow)
 
     async def _lead_first(self, slot: Slot) -> None:
-        """Stand for election in a right half until somebody leads it: who asks once may find the others before their
-        half is born, and who leads here has the locks (R1)."""
+        """Campaign in a right half until it has a leader. A single campaign may reach the others before they have
+        applied the split, and only a leader on this node inherits the locks (R1)."""
         for _ in range(ELECTION_MAX_US // HEARTBEAT_US):
             replica = slot.replica
             if self._closed or replica.leader or replica.raft.term > RAFT_INITIAL_TERM:
@@ -517,14 +517,14 @@ class Store:
             await asyncio.sleep(HEARTBEAT_US / 1e6)
 
     async def _settle_birth(self) -> None:
-        """The batch that made a right half is synced before anything presumes it (P5)."""
+        """Sync the batch that created a right half, before anything depends on it (P5)."""
         await self.body.engine_io.run(self.engine.sync)
 
     # -- ends ----------------------------------------------------------------------------------------------
 
     def hollow(self, slot: Slot, partial: RangeDescriptor | None = None) -> bool:
-        """Delete a replica's state and keep its log, until a snapshot fills it; `partial`: that one's pieces follow.
-        False if that cannot be now."""
+        """Delete a replica's state but keep its log, until a snapshot fills it. `partial` describes a snapshot whose
+        chunks follow. Returns False if that is not possible now."""
         replica = slot.replica
         if slot.gone or slot.is_replaced or replica.range_id in self._births:
             return False
@@ -544,7 +544,8 @@ class Store:
         self.hollow(slot)  # unless its snapshot is here already
 
     def destroy(self, slot: Slot) -> asyncio.Task[None] | None:
-        """End a replica that is known to be out of its range (G5); None if that cannot be now."""
+        """Destroy a replica that is known to be removed from its range (G5). Returns None if that is not possible
+        now."""
         return None if slot.gone or slot.is_replaced else self._end(slot, slot.claims())
 
     def _on_swallowed(self, slot: Slot, output: MergeApplied) -> None:
@@ -643,7 +644,7 @@ class Store:
     ) -> None:
         error = None if done.cancelled() else done.exception()
         if self._closed or done.cancelled():
-            return  # whoever closes flushes once more, and meets the error himself
+            return  # closing flushes once more, and raises the error there
         if error is not None:
             self.body.fatal(error)  # a failed write or sync ends the process (P1)
             return
@@ -662,7 +663,7 @@ class Store:
                 waiter.set_result(None)
 
     def _finish(self, slot: Slot, ready: Ready) -> None:
-        """What follows durability, in order: roles, send, apply."""
+        """Process a Ready once it is durable, in order: role changes, messages, committed entries."""
         replica = slot.replica
         if slot.idle is not None:
             slot.idle.set_result(None)
@@ -674,7 +675,7 @@ class Store:
             replica.on_soft_state(ready.soft_state)
             if replica.leaseholder is not before:
                 self.elections_won += replica.leaseholder is not None
-                self.leases_lost += before is not None and not before.frozen  # else it was handed over
+                self.leases_lost += before is not None and not before.frozen  # a frozen one was transferred
             if replica.out:
                 self._carry_out(slot)
         if ready.messages:
@@ -682,17 +683,17 @@ class Store:
             send = self._owner.send
             for message in ready.messages:
                 send(node_of(message.to), RaftEnvelope(range_id, message))  # type: ignore[arg-type]
-        if ready.committed and replica.state is not None:  # it may have been made hollow meanwhile
+        if ready.committed and replica.state is not None:  # it may be uninitialized by now
             try:
                 replica.apply(ready.committed)
             except (OSError, StoreError, CorruptionError) as error:
-                self.body.fatal(error)  # a step that ended half-way is followed by none (P1)
+                self.body.fatal(error)  # nothing may follow a step that failed half-way (P1)
                 return
             self.applied_count += len(ready.committed)
             if replica.out:
                 self._carry_out(slot)
         for to in ready.snapshots_wanted:
-            if replica.raft.awaits_snapshot(to):  # while this became durable, another may have begun to lead
+            if replica.raft.awaits_snapshot(to):  # another replica may have become leader during the flush
                 self._owner.start_snapshot(replica, to)
         slot.outstanding = None
         replica.raft.advance(ready.number)
@@ -701,7 +702,7 @@ class Store:
         if replica.out:
             self._carry_out(slot)
         if len(ready.committed) == APPLY_ENTRIES_MAX:
-            self._loop.call_soon(self._mark, slot)  # others first
+            self._loop.call_soon(self._mark, slot)  # let other work run first
         elif replica.raft.has_ready():
             self._mark(slot)
 
@@ -710,13 +711,13 @@ class Store:
         waiter: asyncio.Future[None] = self._loop.create_future()
         self._flush_waiters.append(waiter)
         if not self._flushing:
-            self._pump_soon()  # not here: what fails in it is no error of whoever waits
+            self._pump_soon()  # not called directly: its failures are not errors of the waiter
         await waiter
 
     # -- snapshots -----------------------------------------------------------------------------------------
 
     def on_snapshot(self, range_id: RangeId, incoming: IncomingSnapshot, message: SnapshotMessage) -> bool:
-        """All of a snapshot has arrived: let Raft judge it. False when this store cannot take it."""
+        """Pass a complete snapshot to Raft. Returns False if this store cannot accept it."""
         slot = self.slot_of(range_id, message.to)
         if slot is None or not self.may_hold(slot, incoming.descriptor):
             return False
@@ -730,7 +731,7 @@ class Store:
         return True
 
     async def installed(self, range_id: RangeId) -> None:
-        """Return when what `on_snapshot` took of a range is in place, or was refused by Raft."""
+        """Wait until the snapshot that `on_snapshot` accepted is installed, or refused by Raft."""
         slot = self.slots.get(range_id)
         while slot is not None and slot.is_replaced:
             if slot.settled is None:
@@ -744,8 +745,8 @@ class Store:
             slot.settled = None
 
     def may_hold(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
-        """Whether a replica can take a snapshot of these keys now (invariant 4). Of a left half's from before its
-        split and its right half's, whichever comes second is sent again."""
+        """Return whether a replica can accept a snapshot of these keys now (invariant 4). If snapshots of a left half
+        from before its split and of its right half both arrive, the second must be sent again."""
         if slot.gone or slot.is_replaced or descriptor.range_id in self._births or not self._takes_data:
             return False
         claims = [claim for other in self.slots.values() if other is not slot for claim in other.claims()]
@@ -753,8 +754,8 @@ class Store:
         return not any(descriptor.overlaps(claim) for claim in claims)
 
     async def _install(self, slot: Slot, ready: Ready) -> None:
-        """Rule P4: intent synced, data synced in one batch, log reset, then onwards."""
-        # A merge may end the replica at any of the waits.
+        """Install a snapshot (rule P4): sync the intent, sync the data in one batch, reset the log, and continue."""
+        # A merge may destroy the replica at any await.
         if slot.gone:
             return
         snapshot, incoming = ready.snapshot, slot.incoming
@@ -763,7 +764,7 @@ class Store:
         slot.incoming, slot.installing = None, incoming.descriptor
         await self._announce(slot, snapshot)
         if slot.is_replaced:
-            # Nobody reads the old state out of the new one's keys.
+            # No request may read the new keys through the old state.
             slot.replica.forget_state()
             self.write(self._snapshot_batch(slot.replica, incoming))
             await self.sync()
@@ -783,7 +784,7 @@ class Store:
         self._finish(slot, ready)
 
     async def _announce(self, slot: Slot, snapshot: Snapshot) -> None:
-        """The log says what is about to be in the engine, before it is (P4)."""
+        """Record the snapshot in the log before it is written to the engine (P4)."""
         slot.log.snapshot_intent(snapshot.index, snapshot.term)
         await self.flush()
 
@@ -812,7 +813,7 @@ class Store:
         try:
             await self._settle_applied()
             if self.engine.needs_flush():
-                self.engine.sync()  # the little that came since, with no write between it and the flush (P3)
+                self.engine.sync()  # syncs the few writes since, with none between this and the flush (P3)
                 self.engine.flush_memtables()
         except (OSError, TxndbError) as error:
             self.body.fatal(error)
@@ -824,7 +825,7 @@ class Store:
         await self.flush()
 
     async def _settle_applied(self) -> None:
-        """What the logs are cut below is durable in the engine first (P3)."""
+        """Make the applied state durable in the engine before the logs are truncated below it (P3)."""
         await self.body.engine_io.run(self.engine.sync)
 
     def _truncation_point(self, slot: Slot) -> tuple[int, int] | None:
@@ -840,7 +841,7 @@ class Store:
             silent = max(kept, state.applied_index - options.keep_entries)
             heard_us = self.body.time.monotonic_us() - HEARTBEAT_MISSED_US
             for peer in replica.raft.status().peers:
-                # Who installs a snapshot says nothing meanwhile.
+                # A follower is silent while it installs a snapshot.
                 answers = peer.active_us > heard_us or peer.state == "snapshot"
                 index = min(index, max(peer.match, kept if answers else silent))
         return (index, log.term(index)) if self._is_worth_cutting(log, index) else None
@@ -853,7 +854,7 @@ class Store:
 
     def look_at_engine(self, period_s: float) -> None:
         """Stall writes while the engine is behind: followers take no data, and leaseholders park commits until the
-        next look. Heartbeats and reads go on."""
+        next check. Heartbeats and reads go on."""
         self.is_stalled = self.engine.is_behind()
         if not self.is_stalled:
             return
@@ -864,7 +865,7 @@ class Store:
                 replica.leaseholder.writes_from_us = max(replica.leaseholder.writes_from_us, until_us)
 
     async def look_at_disk(self) -> None:
-        """Proposals are refused before the reserve is touched; it is set aside again when there is room (P1)."""
+        """Check the free space. Proposals are refused before the reserve is used, and it is refilled later (P1)."""
         try:
             await self.body.log_io.run(self.log.refill_reserve)
             is_left, for_entries, self.free_bytes = await self.body.log_io.run(
@@ -884,14 +885,14 @@ class Store:
                 self.body.event("disk: full; this node's replicas fall behind until there is room")
 
     def on_away(self, peer: NodeId) -> None:
-        """A peer is out of reach: whoever sleeps under its lead needs another leader."""
+        """Wake the replicas that an unreachable peer leads, so that they elect another leader."""
         for slot in self.slots.values():
             if node_of(slot.replica.raft.leader) == peer:
                 slot.replica.wake()
                 self._carry_out(slot)
 
     def on_back(self, peer: NodeId) -> None:
-        """It is there again: its replicas hear from their leaders, which may have gone to sleep without them."""
+        """Wake the leaders of a returned peer's ranges, which may have quiesced without it."""
         self.absent.discard(peer)
         for slot in self.slots.values():
             replica = slot.replica
@@ -912,12 +913,12 @@ class Store:
                 yield replica
 
     def descriptor_of(self, range_id: RangeId) -> RangeDescriptor | None:
-        """As the replica here has applied it."""
+        """Return the descriptor that the local replica has applied."""
         slot = self.slots.get(range_id)
         return slot.replica.state.descriptor if slot is not None and slot.replica.state is not None else None
 
     def last_descriptor_of(self, range_id: RangeId) -> RangeDescriptor | None:
-        """The same, also of a replica that is hollow now."""
+        """Like `descriptor_of`, but also for a replica that has become uninitialized."""
         absence = read_absence(self.engine, range_id)
         return self.descriptor_of(range_id) if absence is None else absence.former
 

@@ -1,1 +1,1 @@
-"""What members say to each other, and in which bytes. No sockets."""
+"""The messages between members and their encoding, without sockets."""

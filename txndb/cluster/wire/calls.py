@@ -22,7 +22,7 @@ RESEND_US = 700_000
 GIVE_UP_US = 2_000_000
 INCARNATION_SHIFT = 40
 FRAME_BYTES_GOAL = FRAME_BYTES_MAX // 4
-"""A frame that is larger holds one item: a peer's queue takes frames whole, and drops what has no room in it."""
+"""A larger frame holds only one item, because a peer's queue drops a whole frame that does not fit."""
 
 
 class PendingCall:
@@ -56,7 +56,7 @@ class Calls:
         """Requests of peers that are parked here."""
 
     def begin(self, incarnation: int) -> None:
-        """Number calls from here on so that no answer to an earlier process is taken for one of ours."""
+        """Number calls by incarnation, so that a response to an earlier process is not taken for one of ours."""
         self._number = incarnation << INCARNATION_SHIFT
 
     @property
@@ -66,7 +66,7 @@ class Calls:
     # -- sending -------------------------------------------------------------------------------------------
 
     def send(self, to: NodeId, item: Any) -> None:
-        """Queue an item; everything queued in this turn for one peer goes in one frame, if one takes it."""
+        """Queue an item. Everything queued for one peer in this turn of the loop goes in one frame, if it fits."""
         box = self._outbox.get(to)
         if box is None:
             box = self._outbox[to] = []
@@ -83,7 +83,7 @@ class Calls:
             self._send_frame(node, items)
 
     def _send_frame(self, node: NodeId, items: list[Any]) -> None:
-        """One frame, or several where one would be so large that what does not fit takes all of it with it."""
+        """Send the items in one frame, or in several if one would be so large that all might be dropped together."""
         frame = encode_frame(items)
         if len(frame) > FRAME_BYTES_GOAL and len(items) > 1:
             middle = len(items) // 2
@@ -91,7 +91,7 @@ class Calls:
             self._send_frame(node, items[middle:])
         else:
             if len(frame) > ANSWER_BYTES_MAX and type(items[0]) is KvResponse:
-                # It would be dropped, and asked for again without end.
+                # It would be dropped, and requested again forever.
                 frame = encode_frame([KvResponse(items[0].number, api.ANSWER_TOO_LARGE)])
             self._transport.send(node, frame)
 
@@ -113,7 +113,7 @@ class Calls:
             self._pending.pop(number, None)
 
     def on_response(self, item: KvResponse) -> None:
-        """An answer arrived."""
+        """Complete the call that a response belongs to."""
         call = self._pending.get(item.number)
         if call is None:
             return
@@ -123,7 +123,7 @@ class Calls:
             call.future.set_result(item.response)
 
     def sweep(self) -> None:
-        """Send again what heard nothing for long, give up what heard nothing for too long."""
+        """Resend calls that have had no response for a while, and fail those that have had none for too long."""
         now_us = self._time.monotonic_us()
         for call in list(self._pending.values()):
             if now_us - call.heard_us > GIVE_UP_US:
@@ -134,7 +134,7 @@ class Calls:
                 self.send(call.node, call.item)
 
     def on_peer_down(self, node: NodeId) -> None:
-        """A connection broke: calls over it fail now, parked requests of it are forgotten."""
+        """Fail the pending calls to a peer whose connection broke."""
         for call in list(self._pending.values()):
             if call.node == node:
                 self._fail(call, "is unreachable")
@@ -147,7 +147,7 @@ class Calls:
     # -- calls of peers ------------------------------------------------------------------------------------
 
     def begin_serving(self, sender: NodeId, number: int) -> bool:
-        """Whether this request is new; a repeated one of a parked request is told to wait."""
+        """Return whether this request is new. A duplicate of a parked request is answered with `Waiting`."""
         handle = (sender, number)
         if handle in self._serving:
             self.send(sender, KvResponse(number, api.Waiting()))

@@ -5,7 +5,7 @@
     call     = (method, payload)                  answer = 0 payload | 1 error
 
 Calls and snapshots travel over gRPC, which has no checksum of its own, and TCP's sees one damaged segment in 65,536
-pass. What is damaged counts as lost: `DamagedError` at whoever receives it, and at whoever waits for its answer.
+pass. What is damaged counts as lost: `DamagedError` at the receiver, and at the caller that waits for its answer.
 
 In a stream (`Chain`) each checksum begins with the one before, so a message that is missing, repeated or out of place
 does not match either, nor does one of another stream.
@@ -29,8 +29,8 @@ import msgspec
 from txndb.errors import DamagedError, InternalError, ProtocolError, SqlError, TxndbError
 
 PROTOCOL_VERSION: Final = 3
-"""What members speak with each other, and how they apply commands. 1 had no checksums around calls and snapshots; 2
-collected outcomes by the age of their attempts alone."""
+"""The version of the protocol between members, and of how they apply commands. Version 1 had no checksums around calls
+and snapshots, and version 2 collected outcomes by the age of their attempts alone."""
 _HEADER: Final = struct.Struct("<BI")
 _ANSWER: Final = b"\x00"
 _ERROR: Final = b"\x01"
@@ -46,12 +46,12 @@ class Chain:
         self._checksum = 0
 
     def seal(self, body: bytes) -> bytes:
-        """The envelope of the stream's next message, which is not empty."""
+        """Wrap the stream's next message, which must not be empty, in its envelope."""
         self._checksum = zlib.crc32(body, self._checksum)
         return _HEADER.pack(PROTOCOL_VERSION, self._checksum) + body
 
     def open(self, envelope: bytes) -> bytes:
-        """What `seal` was given, or `DamagedError`: then nothing of the stream is to be used."""
+        """Unwrap the next message. After a `DamagedError`, nothing of the stream may be used."""
         if len(envelope) <= _HEADER.size:
             raise DamagedError("a message of another node arrived without its end")
         version, checksum = _HEADER.unpack_from(envelope)
@@ -90,7 +90,7 @@ def encode_call(method: str, payload: bytes) -> bytes:
 
 
 def decode_call(request: bytes) -> Call:
-    """The call in a request. Raises `DamagedError`, or `ProtocolError` when it is none."""
+    """Decode a call. Raises `DamagedError`, or `ProtocolError` if it is malformed."""
     try:
         return _decode_call(Chain().open(request))
     except (msgspec.DecodeError, UnicodeDecodeError) as e:
@@ -102,12 +102,12 @@ def encode_answer(payload: bytes) -> bytes:
 
 
 def encode_error(error: TxndbError) -> bytes:
-    """The answer that raises this error at the caller; long texts are cut."""
+    """Encode a response that raises this error at the caller. Long texts are truncated."""
     return Chain().seal(_ERROR + to_wire(error))
 
 
 def decode_answer(answer: bytes) -> bytes:
-    """The callee's payload. Raises the callee's error, or `DamagedError`: what it did is not known then."""
+    """Return the callee's payload. Raises the callee's error, or `DamagedError` if the outcome is unknown."""
     body = Chain().open(answer)
     if body.startswith(_ERROR):
         raise from_wire(body[1:])
@@ -117,13 +117,13 @@ def decode_answer(answer: bytes) -> bytes:
 
 
 def to_wire(error: TxndbError) -> bytes:
-    """The bytes of an error."""
+    """Encode an error."""
     cut = _ERROR_TEXT_CHARS_MAX
     return _encode(WireError(error.code, error.message[:cut], error.detail[:cut], error.hint[:cut]))
 
 
 def from_wire(data: bytes) -> TxndbError:
-    """The error that `to_wire` was given, of its own class again, and marked as a peer's."""
+    """Decode an error from `to_wire` into its own class, and mark it as a peer's."""
     error = _from_wire(data)
     error.of_peer = True
     return error

@@ -1,4 +1,4 @@
-"""What members send each other over the framed connections: one frame is one list of these.
+"""The messages that members exchange over the framed connections: one frame is one list of these.
 
 Raft messages and range requests share a frame, coalesced per turn of the loop. Fields are only appended,
 with defaults, so that neighbouring versions understand each other.
@@ -43,7 +43,7 @@ class KvResponse(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
 
 
 class WoundNotice(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """This attempt of yours lost its locks; it will find out at its next request anyway."""
+    """Notifies a gateway that its attempt lost its locks. It would find out at its next request anyway."""
 
     attempt: AttemptId
     key: bytes = b""
@@ -51,7 +51,7 @@ class WoundNotice(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False)
 
 
 class AliveQuery(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Rule K5: which of these attempts of yours are alive? Asked by a range's leaseholder."""
+    """A leaseholder asks a gateway which of these attempts are alive (rule K5)."""
 
     range_id: RangeId
     incarnation: int
@@ -59,7 +59,7 @@ class AliveQuery(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class AliveReply(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """Rule K5: those that live, those that do not, and the incarnation that says so."""
+    """A gateway's live and ended attempts, with the incarnation that was asked (rule K5)."""
 
     range_id: RangeId
     incarnation: int
@@ -77,30 +77,30 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
     locality: str = ""
     host_id: str = ""
     speaks: int = 1
-    """The newest cluster version that its program understands (`txndb.cluster.members.version`)."""
+    """The newest cluster version that its binary understands (`txndb.cluster.members.version`)."""
 
 
 class Members(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """What the sender knows of the membership; merged by incarnation."""
+    """The sender's member list, which the receiver merges by incarnation."""
 
     members: list[Member]
 
 
 class Descriptors(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """Range descriptors for the receiver's routing cache (range 1's in particular); none: it is asked for its own."""
+    """Range descriptors for the receiver's routing cache. An empty list asks for the receiver's own descriptors."""
 
     descriptors: list[RangeDescriptor]
 
 
 class SessionMessage(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """A message of the SQL layer between nodes (catalogue leases), opaque here."""
+    """A message of the SQL layer between nodes (catalog leases), opaque here."""
 
     payload: bytes
 
 
 class Notified(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """What sessions of the sender have sent by NOTIFY. `number` counts these messages of one incarnation. Without texts
-    it only says how far they go; `oldest`: those before it cannot be had any more."""
+    """Notifications from the sender's sessions. `number` counts these messages within one incarnation. Without `texts`
+    it only announces the last number. `oldest` means that earlier messages are no longer available."""
 
     incarnation: int
     number: int
@@ -110,17 +110,17 @@ class Notified(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
 
 
 class NotifyAgain(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
-    """The sender lacks your messages from this number on."""
+    """Asks for the `Notified` messages from this number on to be resent."""
 
     incarnation: int
     number: int
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
-    """The sender lives, and holds so much. Since cluster version 3."""
+    """A member's heartbeat, with its replica counts and load. Since cluster version 3."""
 
     policy_version: int
-    """Of the policy that it has synced."""
+    """The version of the policy that the sender has synced."""
     able: bool
     """Whether it has room, trusts its clock and is not about to stop."""
     receiving: bool
@@ -128,9 +128,9 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     leases: int
     load: int
     silent: list[NodeId]
-    """Whom it has not heard for `node_dead_after`."""
+    """The members that it has not heard from for `node_dead_after`."""
     aligning: list[RangeId] = []
-    """The ranges whose replicas it brings to their neighbours', for a merge."""
+    """The ranges whose replicas it is moving to their left neighbours' nodes, for a merge."""
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
@@ -162,7 +162,7 @@ encode_frame = _encoder.encode
 
 
 def decode_frame(payload: bytes) -> list[Item]:
-    """The items of a frame; raises `ProtocolError` for bytes that are none."""
+    """Decode the items of a frame. Raises `ProtocolError` if it is malformed."""
     try:
         return _decoder.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -170,7 +170,7 @@ def decode_frame(payload: bytes) -> list[Item]:
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A node asks to become (node 0) or to be known again as a member."""
+    """A node asks to become a member (as node 0), or announces itself again."""
 
     version: int
     cluster_id: bytes
@@ -181,11 +181,11 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     locality: str
     host_id: str
     error_us: int
-    """What the node's own source says its clock may be off by."""
+    """The clock error that the node's own time source reports."""
     off_host_error_us: int = 0
-    """The same where members do without a shared clock; 0: not said."""
+    """Its clock error if members do not share a clock, or 0 if unspecified."""
     id_only: bool = False
-    """Give it a node id and no more: it asks again as that node, which it then stays whatever is lost."""
+    """Only allocate a node id. The node then asks again under that id, which it keeps even if messages are lost."""
     speaks: int = 1
 
 
@@ -199,8 +199,8 @@ class JoinResponse(msgspec.Struct, frozen=True, array_like=True):
     members: list[Member]
     descriptors: list[RangeDescriptor]
     off_host: bool | None = None
-    """Whether members do without a shared clock; None: not said."""
+    """Whether members have stopped sharing a clock, or None if unspecified."""
     settled_us: int | None = None
-    """An E that every member uses; None: not said."""
+    """An E that every member uses, or None if unspecified."""
     promised_version: int = 1
     version: int = 1

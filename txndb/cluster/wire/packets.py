@@ -51,7 +51,7 @@ class PacketReader:
     def feed(self, data: bytes) -> list[bytes]:
         """Take bytes, return the frames of all packets completed by them."""
         if self._buffer:
-            # A large packet arrives in many pieces: they are looked at again only once it is whole.
+            # A large packet arrives in many pieces, which are parsed only once it is complete.
             self._buffer += data
             if len(self._buffer) < self._need:
                 return []
@@ -77,7 +77,7 @@ class PacketReader:
         return frames
 
     def rest(self) -> bytes:
-        """What was received and belongs to no completed packet."""
+        """Return the received bytes that belong to no complete packet."""
         return bytes(self._buffer)
 
     def _split(self, data: bytes, start: int, end: int, checksum: int, frames: list[bytes]) -> None:

@@ -1,4 +1,4 @@
-"""Calls to a member by its id. Addresses change hands, so each says whom it is for."""
+"""Calls to a member by its node id. Each names its recipient, because addresses get reused."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class _Addressed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AskingNode(Protocol):
-    """What this needs of its node."""
+    """The part of a node that `MemberCalls` uses."""
 
     body: Environment
     node: NodeId
@@ -34,25 +34,25 @@ class AskingNode(Protocol):
 
     @property
     def version_in_use(self) -> int:
-        """The cluster's version: members are asked since version 3."""
+        """The cluster version. These calls exist since version 3."""
 
     def all_members(self) -> list[Member]:
         """Every member, this one included."""
 
 
 class Questions:
-    """Those that one node asks and answers."""
+    """Makes and answers the calls of one node."""
 
     def __init__(self, node: AskingNode) -> None:
         self._node = node
         self._subjects: dict[str, tuple[Any, Callable[[Any], Awaitable[object]]]] = {}
 
     def answer(self, subject: str, kind: type[T], by: Callable[[T], Awaitable[object]]) -> None:
-        """Have questions of a subject answered from now on."""
+        """Register the handler of a subject."""
         self._subjects[subject] = (kind, by)
 
     async def ask(self, to: NodeId, subject: str, question: object, answer: type[T]) -> T | None:
-        """A member's answer, this one's too; None if it gives none."""
+        """Call a member, which may be this one. Returns None if it does not answer."""
         node, encode = self._node, msgspec.msgpack.encode
         payload = encode(_Addressed(node.cluster_id, to, subject, encode(question)))
         if to == node.node:
@@ -67,7 +67,7 @@ class Questions:
             return None
 
     async def on_call(self, payload: bytes) -> bytes:
-        """Somebody asks."""
+        """Dispatch a call to the handler of its subject."""
         asked = msgspec.msgpack.decode(payload, type=_Addressed)
         if (asked.cluster_id, asked.to) != (self._node.cluster_id, self._node.node):
             raise UnavailableError("another node is here now")
