@@ -356,9 +356,9 @@ class Node:
         while self._tasks:
             ending = list(self._tasks)
             await asyncio.gather(*ending, return_exceptions=True)
-            for task in (
-                ending
-            ):  # not left to the callbacks, which have not run if all tasks had already ended
+            for (
+                task
+            ) in ending:  # not left to the callbacks, which have not run if all tasks had already ended
                 self._tasks.pop(task, None)
         if self._store is not None:
             self._store.close()

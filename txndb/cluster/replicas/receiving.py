@@ -100,7 +100,9 @@ class SnapshotReceiver:
         if slot is None or self._is_busy(head) or not self._give_up():
             return None
         if not slot.replica.raft.needs(head.message):
-            store.on_snapshot(head.range_id, incoming, head.message)  # Raft reports its position to the leader
+            store.on_snapshot(
+                head.range_id, incoming, head.message
+            )  # Raft reports its position to the leader
             return None
         arrival = self.arrival = Arrival(slot, head, incoming)
         await self._clear_the_way(arrival)
