@@ -1,8 +1,8 @@
-"""Waiting in the midst of synchronous code: a compiled expression, the parser or the planner.
+"""Waiting inside synchronous code: a compiled expression, the parser or the planner.
 
 Expressions are plain Python functions, but nextval(), an advisory lock or a user's function may have to wait. So a
-statement with such calls runs on a greenlet (`bridged`), on which plain code can `wait` for a coroutine: what that
-yields to the event loop is handed to the statement's task, and what the task is resumed with, a cancel too, is handed
+statement with such calls runs on a greenlet (`bridged`), on which plain code can `wait` for a coroutine. Whatever the
+coroutine yields is passed to the statement's task, and whatever resumes the task, including a cancellation, is passed
 back. Nothing is evaluated twice, no thread or task is added, and other statements pay nothing.
 
     task ── _relay ──┬─ greenlet: wait(statement) → expression → function → wait(its statement) → …
@@ -29,14 +29,14 @@ T = TypeVar("T")
 G = TypeVar("G", bound=greenlet)
 
 
-class _Strand(greenlet):
-    """Switches to its parent with what the task is to yield, or with a `partial` to be run on another one."""
+class _BridgeGreenlet(greenlet):
+    """A greenlet that passes its parent either a value for the task to yield or a `partial` to run on a new one."""
 
     steps = 0
     next_turn = STATEMENT_TURN_STEPS
 
 
-def _sharing_context(new: G) -> G:
+def _share_context(new: G) -> G:
     """A greenlet begins with empty context variables. The statement's trace and the simulator need the task's."""
     new.gr_context = getcurrent().gr_context
     return new
@@ -44,17 +44,17 @@ def _sharing_context(new: G) -> G:
 
 def is_bridged() -> bool:
     """Whether the running code may `wait`."""
-    return type(getcurrent()) is _Strand
+    return type(getcurrent()) is _BridgeGreenlet
 
 
-def _hand_over(value: Any) -> Any:
+def _switch_to_parent(value: Any) -> Any:
     parent = getcurrent().parent
     assert parent is not None
     return parent.switch(value)
 
 
 def wait(work: Coroutine[Any, Any, T]) -> T:
-    """What the coroutine gives; the node's other work goes on meanwhile."""
+    """Run a coroutine from synchronous code and return its result. The node's other tasks run meanwhile."""
     if not is_bridged():
         work.close()
         raise FeatureNotSupportedError("functions that may have to wait cannot be used here")
@@ -62,8 +62,8 @@ def wait(work: Coroutine[Any, Any, T]) -> T:
         yielded = work.send(None)
         while True:
             try:
-                _hand_over(yielded)
-            except BaseException as error:  # noqa: BLE001 - a cancel too goes to where it waits
+                _switch_to_parent(yielded)
+            except BaseException as error:  # noqa: BLE001 - a cancel is forwarded too
                 yielded = work.throw(error)
             else:
                 yielded = work.send(None)
@@ -73,55 +73,55 @@ def wait(work: Coroutine[Any, Any, T]) -> T:
 
 def yield_point(steps: int = 1) -> None:
     """Count work, and let other tasks run once enough was done. This does nothing where the code may not `wait`."""
-    strand = getcurrent()
-    if type(strand) is _Strand:
-        strand.steps += steps
-        if strand.steps >= strand.next_turn:
-            strand.next_turn = strand.steps + STATEMENT_TURN_STEPS
-            _hand_over(None)  # This is what asyncio.sleep(0) yields.
+    current = getcurrent()
+    if type(current) is _BridgeGreenlet:
+        current.steps += steps
+        if current.steps >= current.next_turn:
+            current.next_turn = current.steps + STATEMENT_TURN_STEPS
+            _switch_to_parent(None)  # This is what asyncio.sleep(0) yields.
 
 
 def steps_taken() -> int:
     """Return the work that `yield_point` has counted on the running greenlet."""
-    strand = getcurrent()
-    return strand.steps if type(strand) is _Strand else 0
+    current = getcurrent()
+    return current.steps if type(current) is _BridgeGreenlet else 0
 
 
 def uninterruptible(work: partial[T]) -> T:
     """Run a function without pausing at its yield points, even if the caller is bridged."""
-    return cast(T, _sharing_context(greenlet(work)).switch())
+    return cast(T, _share_context(greenlet(work)).switch())
 
 
 def on_new_stack(work: partial[T]) -> T:
-    """Python's limit on recursion counts from the task's depth again."""
-    return cast(T, _hand_over(work))
+    """Run a function on a new greenlet, so that Python's recursion limit counts from the task's depth again."""
+    return cast(T, _switch_to_parent(work))
 
 
 @coroutine
 def _relay(work: partial[T]) -> Generator[Any, None, T]:
-    strands = [_sharing_context(_Strand(work))]
-    resume: Callable[[], Any] = strands[0].switch
+    greenlets = [_share_context(_BridgeGreenlet(work))]
+    resume: Callable[[], Any] = greenlets[0].switch
     while True:
         try:
-            strands[-1].parent = getcurrent()  # the event loop may be run from another one each time
+            greenlets[-1].parent = getcurrent()  # the event loop may run on a different greenlet each time
             value = resume()
-            if strands[-1].dead:
-                strands.pop()
-                if not strands:
+            if greenlets[-1].dead:
+                greenlets.pop()
+                if not greenlets:
                     return cast(T, value)
-                resume = partial(strands[-1].switch, value)
+                resume = partial(greenlets[-1].switch, value)
                 continue
             if isinstance(value, partial):
-                strands.append(_sharing_context(_Strand(value)))
+                greenlets.append(_share_context(_BridgeGreenlet(value)))
             else:
                 yield value
-            resume = strands[-1].switch
+            resume = greenlets[-1].switch
         except BaseException as error:
-            if strands[-1].dead:
-                strands.pop()
-            if not strands:
+            if greenlets[-1].dead:
+                greenlets.pop()
+            if not greenlets:
                 raise
-            resume = partial(strands[-1].throw, type(error), error, error.__traceback__)
+            resume = partial(greenlets[-1].throw, type(error), error, error.__traceback__)
 
 
 async def interruptible(work: partial[T]) -> T:

@@ -1,4 +1,4 @@
-"""How a session is opened."""
+"""Session startup: admission checks, default settings and cleanup of orphaned temporary schemas."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from txndb.sql.session.temporary import left_behind
 async def open_session(
     services: SqlServices, user: str, database: str, options: dict[str, str] | None = None
 ) -> Session:
-    """A session for a role and a database; 28000 for an unknown role, 3D000 for an unknown database."""
+    """Open a session for a role and a database. Raise 28000 for an unknown role and 3D000 for an unknown database."""
     with reading(services, None) as block:
         catalog = await block.catalog_for(named("role", user), named("database", database))
     role = catalog.role(user)
@@ -34,13 +34,13 @@ async def open_session(
     found = catalog.database(database)
     if found is None:
         raise sql_error("3D000", f'database "{database}" does not exist')
-    _must_admit(services, AclChecker(catalog, found.id, role.id), role, found)
+    _check_admission(services, AclChecker(catalog, found.id, role.id), role, found)
     info = SessionInfo(
         user, database, found.id, backend_pid=services.new_process_id(), incarnation=services.host.incarnation
     )
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)
-    _take_defaults(context.settings, role, found, options or {})
+    _apply_defaults(context.settings, role, found, options or {})
     context.take_settings()
     session = Session(context, UtilityStatements())
     session.env.routines = Routines(session)
@@ -55,7 +55,7 @@ async def open_session(
     return session
 
 
-def _must_admit(services: SqlServices, may: AclChecker, role: RoleDesc, database: DatabaseDesc) -> None:
+def _check_admission(services: SqlServices, may: AclChecker, role: RoleDesc, database: DatabaseDesc) -> None:
     if not may.has(database, CONNECT):
         detail = "User does not have CONNECT privilege."
         raise sql_error("42501", f'permission denied for database "{database.name}"', detail=detail)
@@ -64,12 +64,12 @@ def _must_admit(services: SqlServices, may: AclChecker, role: RoleDesc, database
         raise sql_error("53300", f'too many connections for role "{role.name}"')
 
 
-def _take_defaults(
+def _apply_defaults(
     settings: Settings, role: RoleDesc, database: DatabaseDesc, options: dict[str, str]
 ) -> None:
     of_database, of_both = ([s for s in database.settings if s.role_id == one] for one in (0, role.id))
     for one in (*of_database, *role.settings, *of_both):
-        with suppress(TxndbError):  # a time zone that this host does not know must lock nobody out
+        with suppress(TxndbError):  # a time zone unknown to this host must not prevent logins
             if one.name == ROLE:
                 settings.permit(ROLE, one.value)
             settings.defaults[one.name] = settings.check(one.name, one.value)

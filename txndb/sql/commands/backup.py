@@ -1,4 +1,4 @@
-"""The statements BACKUP, RESTORE and SHOW BACKUPS. Each answers with the backups that it wrote or read."""
+"""The statements BACKUP, RESTORE and SHOW BACKUPS. Each returns the backups that it wrote or read."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _OPTIONS: Final = {
     "into_db": ("RESTORE TABLE", True),
     "skip_missing_foreign_keys": ("RESTORE TABLE", False),
 }
-"""Whose each is, and whether it has a value."""
+"""For each option: the statement that accepts it, and whether it takes a value."""
 _TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."
 _RESTORE_ANOTHER: Final = (
     "Put the file back from a copy, or restore a backup that does not need it: SHOW BACKUPS (txndb backup list) has "
@@ -57,10 +57,10 @@ _REPLACE: Final = "Put the file back from a copy, or take a full backup and then
 
 
 async def run(session: Session, node: BackupStatement, _s: Source, params: Any, _b: Block | None) -> Result:
-    """Any of them."""
+    """Run BACKUP, RESTORE or SHOW BACKUPS."""
     for name, value in node.options:
-        whose, valued = _OPTIONS.get(name, ("none", False))
-        if not f"{node.verb} {node.kind}".startswith(whose):
+        statement, valued = _OPTIONS.get(name, ("none", False))
+        if not f"{node.verb} {node.kind}".startswith(statement):
             raise sql_error("42601", f'this statement has no option "{name}"')
         if valued != bool(value):
             raise sql_error("42601", f'option "{name}" {"needs a" if valued else "takes no"} value')
@@ -74,7 +74,7 @@ async def run(session: Session, node: BackupStatement, _s: Source, params: Any, 
         elif node.verb == "RESTORE":
             found = await _restore(session, node, archive, params)
         else:
-            found = [backup async for backup in archive.intact(await _some_names(archive))]
+            found = [backup async for backup in archive.intact(await _require_names(archive))]
             await archive.note_broken_chains(found)
             if "check_files" in dict(node.options) or not found:
                 await archive.verify(found)
@@ -108,21 +108,21 @@ def _row(backup: Manifest) -> tuple[Any, ...]:
     return backup.name, kind, backup.target.text, *times, size, backup.cluster
 
 
-async def _some_names(archive: Archive) -> list[str]:
+async def _require_names(archive: Archive) -> list[str]:
     names = await archive.names()
     if not names:
         raise sql_error("58P01", f"there is no backup in {archive.location.address}")
     return names
 
 
-def _stamp(at: int) -> str:
-    """What the name of a backup of that time begins with."""
+def _name_prefix(at: int) -> str:
+    """Return the prefix of the name of a backup taken at time `at`."""
     when = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=physical_us(Timestamp(at)))
     return f"{when:%Y%m%dT%H%M%S.%f}Z"
 
 
 def _find_table(catalog: Catalog, database: str, path: Sequence[str], name: ast.Name) -> TableDesc | None:
-    """By [[database.]schema.]table."""
+    """Look up a table by [[database.]schema.]table."""
     found = catalog.database(name.parts[0] if len(name.parts) > 2 else database)
     for schema_name in name.parts[-2:-1] or [one for one in path if not one.startswith("pg_temp")]:
         schema = found and catalog.schema(schema_name, found.id)
@@ -135,7 +135,8 @@ def _find_table(catalog: Catalog, database: str, path: Sequence[str], name: ast.
 
 
 def _target(session: Session, node: BackupStatement, catalog: Catalog, base: Manifest | None) -> Target:
-    """An increment goes on with what the names meant before, dropped or not, and with what they mean now."""
+    """Resolve the target. An incremental backup covers the objects of its base, even if dropped, and those named
+    now."""
     info, before = session.context.info, base.target if base else Target()
     databases, tables = set(before.databases), set(before.tables)
     for name in node.names:
@@ -153,7 +154,7 @@ def _target(session: Session, node: BackupStatement, catalog: Catalog, base: Man
 
 async def _latest(archive: Archive, node: BackupStatement, cluster: str) -> Manifest | None:
     """The latest backup that is intact, after checking that this cluster may write the next one."""
-    names = await (_some_names(archive) if node.latest else archive.names())
+    names = await (_require_names(archive) if node.latest else archive.names())
     async for last in archive.intact(names[::-1]):
         if last.cluster != cluster and (node.latest or "allow_other_cluster" not in dict(node.options)):
             raise sql_error(
@@ -185,7 +186,7 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
     backup = Manifest(
         cluster_version=kv.version_in_use,
         cluster=services.admin.cluster_name,
-        name=f"{_stamp(at)}-{services.random_bytes(4).hex()}",
+        name=f"{_name_prefix(at)}-{services.random_bytes(4).hex()}",
         base=base.name if base else "",
         target=_target(session, node, catalog, base),
         since=base.at if base else at,
@@ -196,7 +197,7 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
         raise sql_error("55000", message, hint="Give each target a location of its own.")
     holds = Holds(kv, archive.location.address)
     tables = [one for one in catalog.descriptors.values() if isinstance(one, TableDesc)]
-    await _unless_full(
+    await _write_unless_disk_full(
         session,
         holds.add(ProtectedTimestamp(at, tuple(t.id for t in tables if not is_copied(backup.target, t)))),
     )
@@ -214,8 +215,8 @@ async def _back_up(session: Session, node: BackupStatement, archive: Archive) ->
     return backup
 
 
-async def _unless_full(session: Session, write: Awaitable[None]) -> None:
-    """A full disk is a reason for a backup, not against it."""
+async def _write_unless_disk_full(session: Session, write: Awaitable[None]) -> None:
+    """Await a write, but only warn if the disk is full: a full disk must not prevent a backup."""
     try:
         await write
     except TxndbError as error:
@@ -227,20 +228,18 @@ async def _unless_full(session: Session, write: Awaitable[None]) -> None:
 
 
 async def _release(holds: Holds, first: int, last: int, expired: int = 0) -> None:
-    with suppress(TxndbError):  # they run out by themselves
+    with suppress(TxndbError):  # they also expire on their own
         await holds.release(first, last, expired=expired)
 
 
 # --- RESTORE
 
 
-async def _covering(archive: Archive, at: int | None) -> Manifest:
-    names = await _some_names(archive)
+async def _find_covering_backup(archive: Archive, at: int | None) -> Manifest:
+    names = await _require_names(archive)
     if at is None:
-        return await archive.manifest(
-            names[-1]
-        )  # an earlier backup is not restored unasked: it lacks commits
-    async for found in archive.intact([name for name in names if name >= _stamp(at)]):
+        return await archive.manifest(names[-1])  # do not fall back to an earlier backup, which lacks commits
+    async for found in archive.intact([name for name in names if name >= _name_prefix(at)]):
         if found.since <= at:
             return found
     for error in archive.faults.values():
@@ -253,12 +252,12 @@ async def _restore(session: Session, node: BackupStatement, archive: Archive, pa
     if session.context.reads_only:
         raise sql_error("25006", "cannot execute RESTORE in a read-only transaction")
     at = as_of_timestamp(session.services, session.env, node.as_of, params) if node.as_of else None
-    last = await _covering(archive, at)
+    last = await _find_covering_backup(archive, at)
     if last.cluster_version > session.services.kv.version_in_use:
         raise sql_error("0A000", f"the backup needs cluster version {last.cluster_version}")
     chain = await archive.chain(last)
-    restoring = RestoreJob(archive, chain, at or last.at)
-    source = await restoring.read_catalogue()
+    job = RestoreJob(archive, chain, at or last.at)
+    source = await job.read_catalogue()
 
     async def work(block: Block) -> None:
         c = await ddl_context(session, block, "RESTORE")
@@ -268,8 +267,8 @@ async def _restore(session: Session, node: BackupStatement, archive: Archive, pa
         else:
             _select_databases(selection, node, source, last.target)
         before = c.catalog
-        await restoring.run(c, selection)
-        await follow_parents(c, before, node, cascade=False)  # some have lost theirs
+        await job.run(c, selection)
+        await follow_parents(c, before, node, cascade=False)  # some tables have lost their parents
         block.set_catalog(c.catalog)
 
     await session.transactions.autocommit(work)

@@ -1,4 +1,4 @@
-"""CALL and DO. Outside a transaction block they may end their transaction, and go on in the next."""
+"""CALL and DO. Outside a transaction block they may end their transaction and continue in a new one."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from txndb.sql.session.transactions import ATTEMPTS_MAX
 async def run_routine(
     session: Session, node: CallProcedure | Do, source: Source, params: Sequence[Any], block: Block | None
 ) -> Result:
-    """In `block`; or on its own, and then again while it loses before anything was committed (rule K6)."""
+    """Run the routine in `block`, or in a transaction of its own that is retried until anything commits (rule K6)."""
     if block is not None:
         await session.runner.settle(block)
         return await _run(session, node, source, params, block, may_commit=False)
     transactions, nesting = session.transactions, session.env.routines.nesting
-    commits, told, age = nesting.commits, len(session.notices), None
+    commits, notice_count, age = nesting.commits, len(session.notices), None
     for attempt in range(1, ATTEMPTS_MAX + 1):
         own = transactions.open_implicit(age)
         own.must_be_newest, age = attempt > 1, own.txn.age if own.txn is not None else None
@@ -34,12 +34,12 @@ async def run_routine(
         except TxndbError as error:
             found = await transactions.failed(error)
             if isinstance(found, RetryError) and nesting.commits != commits:
-                # Not 40001, which says that nothing has happened: clients would run it all again.
+                # 40001 would claim that nothing happened, and clients would run the whole call again.
                 message = "a procedure lost a transaction after it had committed others"
                 raise sql_error("40000", message, detail=found.message) from None
             if not isinstance(found, RetryError) or attempt == ATTEMPTS_MAX:
                 raise found from None
-            del session.notices[told:]
+            del session.notices[notice_count:]
             await session.context.locks.take_back()
         else:
             return result

@@ -46,7 +46,7 @@ async def set_cluster_setting(
 
 
 def setting_columns(node: ShowClusterSetting) -> tuple[ColumnInfo, ...]:
-    """Of `show_cluster_setting`."""
+    """Return the result columns of SHOW CLUSTER SETTING."""
     return text_columns(node.name) if node.name else text_columns("name", "setting")
 
 
@@ -59,14 +59,14 @@ async def show_cluster_setting(
 
 
 async def alter_node(session: Session, node: AlterNode, _s: Source, _p: Any, block: Block | None) -> Result:
-    """ALTER NODE; the cluster goes on by itself."""
+    """Run ALTER NODE. The cluster carries out the change in the background."""
     _before_change(session, block, "ALTER NODE")
     await session.services.admin.control.alter_node(node.node, node.action)
     return Result("ALTER NODE")
 
 
 def _before_change(session: Session, block: Block | None, what: str) -> None:
-    """A block is no reason to refuse: migrations, and most drivers, run everything in one."""
+    """Check that a change is allowed. A transaction block is accepted, since migrations and most drivers use one."""
     if block.read_only if block is not None and block.explicit else session.context.reads_only:
         raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
     if block is not None and block.explicit:

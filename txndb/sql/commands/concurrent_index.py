@@ -1,4 +1,4 @@
-"""A session that builds an index concurrently: the transactions around the steps of `ddl.concurrent_index`."""
+"""CREATE INDEX CONCURRENTLY: the transactions in which a session runs the steps of `ddl.concurrent_index`."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ YOUNGER_US: Final = 3_600_000_000
 
 
 async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
-    """What DDL works with in a transaction."""
+    """Return the context for DDL in the transaction of `block`."""
     txn = block.write_txn(what)
-    # It needs whole tables: behind patient writers, who do not queue, it would never have one.
+    # DDL locks whole tables, and would starve if it waited as READ COMMITTED writers do, without queueing.
     txn.patient = False
     x = session.context.exec_context(block, await block.tracking_catalog(), ())
     return DdlContext(
@@ -31,48 +31,48 @@ async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
     )
 
 
-class _BuiltError(Exception):
+class _AlreadyBuiltError(Exception):
     """Another session has finished the index."""
 
 
 class ConcurrentIndexBuild:
-    """Of one index that writers keep already."""
+    """The backfill and validation of one index that writers already maintain."""
 
     def __init__(self, session: Session, table_id: int, index_id: int) -> None:
         self._session = session
         self._transactions = session.transactions
         self._progress = IndexProgress(table_id, index_id)
-        self._filling: IndexBackfill | None = None
+        self._backfill: IndexBackfill | None = None
         self._rows = STEP_ROWS
 
     async def run(self, lock_wait_us: int) -> None:
-        """Until it is valid. An error leaves it as far as it came."""
+        """Build the index until it is valid. After an error, the index stays partly built."""
         info = self._session.context.info
         info.progress = self._progress
         try:
-            while not await self._pass(lock_wait_us):
+            while not await self._run_pass(lock_wait_us):
                 self._progress.rows_done = 0
-        except _BuiltError:
+        except _AlreadyBuiltError:
             return
         finally:
             info.progress = None
 
-    async def _pass(self, lock_wait_us: int) -> bool:
-        """Over all rows; whether that completed it."""
+    async def _run_pass(self, lock_wait_us: int) -> bool:
+        """Backfill all rows and validate the index. Return whether it is complete."""
         self._progress.phase = "building index"
         done = False
         while not done:
-            done = await self._go_on()
+            done = await self._backfill_batch()
             await asyncio.sleep(0)
         self._progress.phase = "index validation: scanning table"
-        filled = self._filling
+        filled = self._backfill
         assert filled is not None
         counted = await filled.is_complete(self._session.services.kv.snapshot())
 
         async def end(block: Block) -> bool:
-            c, filling = await self._open(block)
-            complete = counted and filling.table.primary.id == filled.table.primary.id
-            filling.end(c, complete=complete)
+            c, backfill = await self._open(block)
+            complete = counted and backfill.table.primary.id == filled.table.primary.id
+            backfill.end(c, complete=complete)
             if complete:
                 block.set_catalog(c.catalog)
             return complete
@@ -80,9 +80,10 @@ class ConcurrentIndexBuild:
         self._progress.phase = "waiting for old snapshots"
         return await self._transactions.autocommit(end, lock_wait_us=lock_wait_us)
 
-    async def _go_on(self) -> bool:
-        """One step; whether it was the last. It passes for younger than every writer, so that it loses and they do not.
-        Then it takes fewer rows, and for a single one it queues as anybody does."""
+    async def _backfill_batch(self) -> bool:
+        """Backfill one batch, and return whether it was the last. The transaction poses as younger than every writer,
+        so that it loses all conflicts. After a conflict the batch shrinks, and a single row queues for locks
+        normally."""
         if self._rows == 1:
             done = await self._transactions.autocommit(self._step)
         else:
@@ -98,10 +99,10 @@ class ConcurrentIndexBuild:
         return done
 
     async def _step(self, block: Block) -> bool:
-        c, filling = await self._open(block)
-        with c.maintaining(filling.table):
+        c, backfill = await self._open(block)
+        with c.maintaining(backfill.table):
             self._progress.rows_done, done = await c.env.routines.entered(
-                c.x, partial(filling.step, c, self._rows), None
+                c.x, partial(backfill.step, c, self._rows), None
             )
         return bool(done)
 
@@ -115,7 +116,7 @@ class ConcurrentIndexBuild:
                 "55000", "the index was dropped, or its table rewritten, while it was being built"
             )
         if index.valid:
-            raise _BuiltError
-        if self._filling is None or self._filling.table is not table:
-            self._filling = IndexBackfill(c, table, index)
-        return c, self._filling
+            raise _AlreadyBuiltError
+        if self._backfill is None or self._backfill.table is not table:
+            self._backfill = IndexBackfill(c, table, index)
+        return c, self._backfill

@@ -1,4 +1,4 @@
-"""SET CONSTRAINTS: when the constraints of this transaction are tested."""
+"""SET CONSTRAINTS, which decides when the constraints of this transaction are checked."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from txndb.sql.session.session import Session
 async def set_constraints(
     session: Session, node: ast.SetConstraints, _s: Source, _p: Any, block: Block | None
 ) -> Result:
-    """What becomes immediate is tested at once."""
+    """Run SET CONSTRAINTS. Constraints that become immediate are checked at once."""
     if block is None:
         session.notice("WARNING", "25P01", "SET CONSTRAINTS can only be used in transaction blocks")
     with reading(session.services, block) as used:
@@ -56,27 +56,27 @@ def _find(catalog: Catalog, info: Any, name: ast.Name, *, deferred: bool) -> lis
         if deferred and any(not deferral for _, _, deferral in found):
             raise sql_error("42809", f'constraint "{name.name}" is not deferrable')
         if found:
-            return _with_copies(
+            return _with_clones(
                 catalog.tables(info.database_id), [one for _, one, deferral in found if deferral]
             )
     raise sql_error("42704", f'constraint "{name}" does not exist')
 
 
-def _with_copies(tables: list[TableDesc], ids: list[int]) -> list[int]:
-    """These constraints, and what stands for them in partitions."""
-    lasting = {index.id: index.stable_id for table in tables for index in table.indexes}
+def _with_clones(tables: list[TableDesc], ids: list[int]) -> list[int]:
+    """Return these constraints together with their clones on partitions."""
+    stable_ids = {index.id: index.stable_id for table in tables for index in table.indexes}
     parts: list[Any] = [
         one for t in tables for some in (t.indexes, t.foreign_keys, t.triggers) for one in some
     ]
     for known in ids:
         ids += [
-            one.id for one in parts if one.parent_id == (lasting.get(known) or known) and one.id not in ids
+            one.id for one in parts if one.parent_id == (stable_ids.get(known) or known) and one.id not in ids
         ]
     return ids
 
 
 def _constraints(table: TableDesc) -> Iterator[tuple[str, int, str]]:
-    """(name, id, deferral) of each."""
+    """Yield (name, id, deferral) for each constraint of a table."""
     for index in (table.primary, *table.indexes):
         if index.constraint:
             yield index.name, index.id, index.deferral

@@ -9,7 +9,7 @@ from typing import Any
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID
 from txndb.sql.commands.concurrent_index import ConcurrentIndexBuild, ddl_context
-from txndb.sql.commands.options import must_know_options
+from txndb.sql.commands.options import check_options
 from txndb.sql.ddl.context import Outcome
 from txndb.sql.ddl.dispatch import run_ddl
 from txndb.sql.ddl.garbage import collect_garbage
@@ -184,7 +184,7 @@ async def vacuum(session: Session, node: Any, _s: Source, _p: Any, block: Block 
     vacuum = isinstance(node, ast.Vacuum)
     with reading(session.services, block) as used:
         catalog = await used.tracking_catalog()
-        must_know_options("VACUUM" if vacuum else "ANALYZE", node.options, _VACUUM_OPTIONS)
+        check_options("VACUUM" if vacuum else "ANALYZE", node.options, _VACUUM_OPTIONS)
         may = session.context.info.authority(catalog)
         for target in node.targets:
             table = find_table(catalog, session.context.info, target.table)

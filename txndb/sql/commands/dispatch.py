@@ -53,7 +53,7 @@ Handler = Callable[[Session, Any, Source, Sequence[object], Block | None], Corou
 
 
 class UtilityStatements:
-    """Runs them."""
+    """The dispatcher of utility statements."""
 
     async def run(
         self,
@@ -63,7 +63,7 @@ class UtilityStatements:
         params: Sequence[object],
         block: Block | None,
     ) -> Result:
-        """Run one; `block` is the open transaction, if any."""
+        """Run one statement. `block` is the open transaction, if any."""
         handler = _HANDLERS.get(type(node))
         if handler is None:
             raise FeatureNotSupportedError(f"{words_of(node)} is not supported yet", position=node.pos)
@@ -76,14 +76,16 @@ class UtilityStatements:
         if writing and block is not None:
             await session.runner.settle(block)
         try:
-            if handler in _FOR_EVERYBODY and not splits(node):
+            if handler in _OPEN_TO_ALL_ROLES and not splits(node):
                 work = handler(session, node, source, params, block)
                 return await (work if handler in _WITHOUT_EXPRESSIONS else bridged(work))
             return await _as_superuser(handler, session, node, source, params, block)
         except TxndbError as error:
-            if error.code in _UNLOCATED.get(type(node), ()) and not getattr(node, "query", None):
+            if error.code in _ERRORS_WITHOUT_POSITION.get(type(node), ()) and not getattr(
+                node, "query", None
+            ):
                 error.position = 0  # PostgreSQL gives none here
-            located = isinstance(node, ast.CreateTable) and error.message.startswith(_PLACED)
+            located = isinstance(node, ast.CreateTable) and error.message.startswith(_ERRORS_AT_TABLE_NAME)
             if error.code == "42501" and writing and not located:
                 error.position = 0
             if isinstance(node, ast.SetParameter) and error.code == "0A000":
@@ -122,7 +124,7 @@ async def _as_superuser(
     context = session.context
     if (
         context.info.role_id != ROOT_ROLE_ID
-    ):  # who needs no catalogue for it: the cluster may be in need of repair
+    ):  # root needs no catalog lookup, because the cluster may be in need of repair
         async with context.looking(block) as catalog:
             context.info.authority(catalog).must_be_superuser("run this statement")
     result = await handler(session, node, source, params, block)
@@ -188,13 +190,13 @@ _WITHOUT_EXPRESSIONS: set[Handler] = {
     rollback_to,
     set_transaction,
 }
-_FOR_EVERYBODY: set[Handler] = {
+_OPEN_TO_ALL_ROLES: set[Handler] = {
     *(*_WITHOUT_EXPRESSIONS, set_constraints),
     *(alter_settings, set_setting, reset_setting, show_setting, show_objects, explain_statement),
     *(prepare, execute, deallocate, discard, declare, fetch, close, listen, notify),
     *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, _copy),
 }
-"""They need no right, or ask for theirs. Whatever is not named here is for superusers."""
+"""These handlers need no privilege or check privileges themselves. All others are for superusers only."""
 _WRITING = (
     ast.AlterSettings,
     ast.CreateTable,
@@ -205,11 +207,11 @@ _WRITING = (
     ast.Copy,
     *OBJECT_STATEMENTS,
 )
-"""What may write in the open transaction: its cursors and portals show it as it was."""
-_PLACED = ("permission denied for schema", "permission denied to create temporary")
-"""The refusals of a new table that have the position of its name."""
+"""These statements may write in the open transaction, whose cursors and portals must not see those writes."""
+_ERRORS_AT_TABLE_NAME = ("permission denied for schema", "permission denied to create temporary")
+"""These permission errors of CREATE TABLE are reported at the position of the table's name."""
 _NAMES = frozenset(("42P01", "42809", "42501", "42703", "42701", "3F000"))
-_UNLOCATED: dict[type, frozenset[str]] = {
+_ERRORS_WITHOUT_POSITION: dict[type, frozenset[str]] = {
     ast.CreateDomain: frozenset(("42601", "42703", "42704")),
     ast.CreateIndex: _NAMES - {"42703"},
     ast.Reindex: _NAMES,
@@ -220,4 +222,4 @@ _UNLOCATED: dict[type, frozenset[str]] = {
     ast.Copy: _NAMES,
     ast.AlterTable: frozenset(("42P16", "42501", "3F000")),
 }
-"""Errors without a position, by the statement they are of."""
+"""The SQLSTATEs that are reported without a position, by statement type."""

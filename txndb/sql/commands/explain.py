@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.commands.explain_formats import formatted, tree_of
-from txndb.sql.commands.options import must_know_options
+from txndb.sql.commands.explain_formats import format_document, parse_plan_lines
+from txndb.sql.commands.options import check_options
 from txndb.sql.optimizer.explain import explain
 from txndb.sql.parse import ast
 from txndb.sql.parse.keywords import words
@@ -33,7 +33,7 @@ async def explain_statement(
     inner = node.statement
     if not isinstance(inner, PLANNED):
         raise FeatureNotSupportedError("EXPLAIN of this statement is not supported", position=inner.pos)
-    must_know_options("EXPLAIN", node.options, _EXPLAIN_OPTIONS)
+    check_options("EXPLAIN", node.options, _EXPLAIN_OPTIONS)
     options = {o.name: (o.value or "on").lower() for o in node.options}
     if options.get("format", "text") not in ("text", "xml", "json", "yaml"):
         raise sql_error(
@@ -46,14 +46,14 @@ async def explain_statement(
     with reading(session.services, block) as used:
         _, found = await session.planner.planned(wrapped, used)
     lines = explain(found.plan)
-    facts: dict[str, Any] = {"Plan": tree_of(lines)}
+    facts: dict[str, Any] = {"Plan": parse_plan_lines(lines)}
     analyzed, traced = (
         node.analyze or options.get("analyze") in ("on", "true"),
         options.get("trace") in ("on", "true"),
     )
     if traced and not analyzed:
         raise sql_error("22023", "EXPLAIN option TRACE requires ANALYZE")
-    if traced:  # it shows what others do meanwhile
+    if traced:  # a trace shows the activity of other sessions
         async with session.context.looking(block) as catalog:
             session.context.info.authority(catalog).must_be_superuser("trace a statement")
     if analyzed:
@@ -69,7 +69,7 @@ async def explain_statement(
             lines += trace.lines()
             facts["Trace"] = "\n".join(trace.lines())
     if _format_of(node) != "text":
-        lines = [formatted(facts, _format_of(node))]
+        lines = [format_document(facts, _format_of(node))]
     return Result("EXPLAIN", explain_columns(node), [(line,) for line in lines])
 
 

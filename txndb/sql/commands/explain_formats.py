@@ -13,8 +13,8 @@ Tree = dict[str, Any]
 _NODE: Final = re.compile(r"( *)(?:-> )?(.*?)(?:  \(rows=(\d+)\))?", re.DOTALL)
 
 
-def tree_of(lines: list[str]) -> Tree:
-    """The operators of a plan's lines, each with its details and its `Plans`."""
+def parse_plan_lines(lines: list[str]) -> Tree:
+    """Parse the lines of a plan into a tree of operators, each with its details and its child `Plans`."""
     path: list[Tree] = []
     for line in lines:
         if path and not line.lstrip().startswith("-> "):
@@ -39,8 +39,8 @@ def tree_of(lines: list[str]) -> Tree:
     return path[0]
 
 
-def formatted(query: Tree, form: str) -> str:
-    """The one value that EXPLAIN gives."""
+def format_document(query: Tree, form: str) -> str:
+    """Render the result of EXPLAIN as one JSON, YAML or XML document."""
     if form == "json":
         return json.dumps([query], indent=2, ensure_ascii=False)
     if form == "yaml":

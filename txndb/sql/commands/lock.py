@@ -1,12 +1,12 @@
-"""LOCK TABLE, by the locks on keys that transactions take anyway.
+"""LOCK TABLE, implemented with the ordinary key locks of transactions.
 
-| mode | takes | which keeps out |
+| mode | locks | blocks |
 |---|---|---|
-| ACCESS SHARE | nothing but the table's place in the catalogue (rule D9) | DDL |
+| ACCESS SHARE | only the table's entry in the catalog (rule D9) | DDL |
 | ROW SHARE, ROW EXCLUSIVE | a key that no row has, shared | the last line's modes |
 | SHARE UPDATE EXCLUSIVE | another such key, exclusively | itself and the modes below |
 | SHARE | that key and all rows, shared | writers |
-| SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE | all of the table's keys, exclusively | whoever locks |
+| SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE | all of the table's keys, exclusively | every other lock |
 
 Snapshots never wait. As with any lock, an older transaction may take it away; the holder then cannot commit.
 """
@@ -34,7 +34,7 @@ from txndb.txn.api import Txn
 from txndb.versions import Since
 
 _USERS, _MAINTAINER = 0, 1
-"""Ids that no index has."""
+"""No index has these ids, so their keys serve only as locks."""
 
 
 async def lock_tables(
@@ -61,27 +61,27 @@ async def lock_tables(
 
 
 def _tables_of(st: BindContext, name: ast.Name, node: ast.LockTables) -> Iterator[TableDesc]:
-    """The table, or those that a view reads."""
+    """Yield the named table, or the tables that the named view reads."""
     found = st.find_relation(ast.Name(name.parts))
     if isinstance(found, SequenceDesc) or (isinstance(found, TableDesc) and found.query):
         raise sql_error("42809", f'cannot lock relation "{found.name}"')
     if isinstance(found, TableDesc | ViewDesc):
-        yield from _allowed(st, st.demands.user, found, node.mode, only=name.only)
+        yield from _permitted_tables(st, st.demands.user, found, node.mode, only=name.only)
     elif node.mode != "ACCESS SHARE":
         raise FeatureNotSupportedError("system catalogs cannot be locked in this mode", position=name.pos)
 
 
-def _allowed(
-    st: BindContext, may: AclChecker, found: TableDesc | ViewDesc, mode: str, *, only: bool = False
+def _permitted_tables(
+    st: BindContext, checker: AclChecker, found: TableDesc | ViewDesc, mode: str, *, only: bool = False
 ) -> Iterator[TableDesc]:
     writing = UPDATE + DELETE + TRUNCATE
-    may.must_have(found, {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}.get(mode, writing))
+    checker.must_have(found, {"ACCESS SHARE": SELECT, "ROW EXCLUSIVE": INSERT + writing}.get(mode, writing))
     if isinstance(found, TableDesc):
         yield from [found] if only else family_of(st.catalog, found)
         return
     for used in Namespace(st.catalog, found.database_id, found.search_path).objects_in(found.query):
         if isinstance(used, TableDesc | ViewDesc) and used.id in found.uses:
-            yield from _allowed(st, st.demands.inside(found), used, mode)
+            yield from _permitted_tables(st, st.demands.inside(found), used, mode)
 
 
 async def _lock(txn: Txn, table: TableDesc, mode: str) -> None:

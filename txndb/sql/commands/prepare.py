@@ -1,4 +1,4 @@
-"""What has a name: prepared statements and cursors of SQL, and DISCARD, which ends them."""
+"""PREPARE, EXECUTE and DEALLOCATE, the cursor statements, LISTEN and NOTIFY, and DISCARD."""
 
 from __future__ import annotations
 
@@ -64,14 +64,14 @@ async def execute(
     found = session.prepared.find(node.name)
     if found is None:
         raise sql_error("26000", f'prepared statement "{node.name}" does not exist')
-    if found.param_types and len(node.args) != len(found.param_types):  # without parameters any are ignored
+    if found.param_types and len(node.args) != len(found.param_types):  # otherwise arguments are ignored
         raise sql_error(
             "42601",
             f'wrong number of parameters for prepared statement "{node.name}"',
             detail=f"Expected {len(found.param_types)} parameters but got {len(node.args)}.",
         )
     plain = all(isinstance(arg, ast.Literal) for arg in node.args)
-    async with nullcontext() if plain else session.context.looking(block):  # functions ask for rights
+    async with nullcontext() if plain else session.context.looking(block):  # functions check privileges
         values = session.context.constants(node.args if found.param_types else (), found.param_types)
     if found.constrained:
         await _test_domains(session, found, values, block)

@@ -83,7 +83,7 @@ async def show_setting(
 async def alter_settings(
     session: Session, node: ast.AlterSettings, source: Source, _p: Any, block: Block | None
 ) -> Result:
-    """ALTER DATABASE or ROLE … SET or RESET: for the sessions that begin afterwards."""
+    """ALTER DATABASE or ROLE … SET or RESET, which affects the sessions that begin afterwards."""
     tag = "ALTER DATABASE" if node.role is None else "ALTER ROLE"
     name = node.change.name
     value = _set_value(node.change) if isinstance(node.change, ast.SetParameter) else None
@@ -112,7 +112,7 @@ async def alter_settings(
 
 
 def _owner(c: DdlContext, node: ast.AlterSettings) -> tuple[DatabaseDesc | RoleDesc, int]:
-    """Who keeps the setting, and for which role if a database keeps it for one."""
+    """Return the descriptor that stores the setting, and the role's id if a database stores it for one role."""
     role = find_role(c, node.role or "")
     if node.role is not None:
         must_not_be_reserved(role.name)

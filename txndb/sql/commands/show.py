@@ -1,4 +1,4 @@
-"""SHOW of ranges and of what the catalogue holds."""
+"""SHOW RANGES, and SHOW of catalog objects such as tables and indexes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,11 @@ RANGES_COLUMNS = (
     ColumnInfo("leaseholder", INT8_OID),
     ColumnInfo("replicas", TEXT_OID),
 )
-_MARKS = (ColumnInfo("dead", TEXT_OID), ColumnInfo("learning", TEXT_OID), ColumnInfo("missing", INT8_OID))
+_DETAIL_COLUMNS = (
+    ColumnInfo("dead", TEXT_OID),
+    ColumnInfo("learning", TEXT_OID),
+    ColumnInfo("missing", INT8_OID),
+)
 
 
 async def show_ranges(
@@ -36,16 +40,22 @@ async def show_ranges(
     rows: list[tuple[Any, ...]] = []
     for one in await session.services.admin.ranges(start, end):
         keys = key_text(catalog, one.start), key_text(catalog, one.end)
-        marks = (_listed(one.dead), _listed(one.learning), one.missing)
+        marks = (_array_text(one.dead), _array_text(one.learning), one.missing)
         rows.append(
-            (one.range_id, *keys, one.leaseholder, _listed(one.replicas), *(marks if node.details else ()))
+            (
+                one.range_id,
+                *keys,
+                one.leaseholder,
+                _array_text(one.replicas),
+                *(marks if node.details else ()),
+            )
         )
         said = [
             f"{column.name} {mark}"
-            for column, mark in zip(_MARKS, marks, strict=True)
+            for column, mark in zip(_DETAIL_COLUMNS, marks, strict=True)
             if mark not in (0, "{}")
         ]
-        # No further column, and only numbers in `replicas`: programs read these.
+        # This is a notice because programs rely on the columns, and on `replicas` holding only numbers.
         if said and not node.details:
             session.notice("NOTICE", "00000", f"replicas of range {one.range_id}: {', '.join(said)}")
     return Result(f"SHOW {len(rows)}", ranges_columns(node), rows)
@@ -53,10 +63,10 @@ async def show_ranges(
 
 def ranges_columns(node: ast.ShowRanges) -> tuple[ColumnInfo, ...]:
     """The result columns of SHOW RANGES."""
-    return RANGES_COLUMNS + _MARKS if node.details else RANGES_COLUMNS
+    return RANGES_COLUMNS + _DETAIL_COLUMNS if node.details else RANGES_COLUMNS
 
 
-def _listed(nodes: Sequence[int]) -> str:
+def _array_text(nodes: Sequence[int]) -> str:
     return "{" + ",".join(map(str, nodes)) + "}"
 
 

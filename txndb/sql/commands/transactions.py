@@ -24,13 +24,13 @@ async def begin(session: Session, node: ast.Begin, _s: Source, params: Any, bloc
     if block.explicit:
         session.notice("WARNING", "25001", "there is already a transaction in progress")
     await modes.set_modes(transactions, block, node.modes, params)
-    if transactions.current is not None:  # which other modes may have replaced
+    if transactions.current is not None:  # setting the modes may have replaced the block
         transactions.current.explicit = True
     return Result(tag)
 
 
-def _must_end(session: Session, what: str, chain: bool) -> None:
-    """Without a block it is the implicit transaction, if any, that ends, with a warning."""
+def _check_in_block(session: Session, what: str, chain: bool) -> None:
+    """Warn about COMMIT or ROLLBACK outside a block, where it ends only the implicit transaction. Reject AND CHAIN."""
     if session.transactions.in_block:
         return
     if chain:
@@ -47,7 +47,7 @@ def _chain(transactions: Transactions, ended: Block) -> None:
 
 async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block: Block | None) -> Result:
     """COMMIT."""
-    _must_end(session, "COMMIT", node.chain)
+    _check_in_block(session, "COMMIT", node.chain)
     if block is None:
         return Result("COMMIT")
     transactions = session.transactions
@@ -70,7 +70,7 @@ async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block:
 
 async def rollback(session: Session, node: ast.Rollback, _s: Source, _p: Any, block: Block | None) -> Result:
     """ROLLBACK."""
-    _must_end(session, "ROLLBACK", node.chain)
+    _check_in_block(session, "ROLLBACK", node.chain)
     if block is not None:
         session.transactions.leave(keep_settings=False)
         await block.rollback()

@@ -55,7 +55,7 @@ class _Constraint(msgspec.Struct, frozen=True):
 
 
 def comparable_as_stored(column: Col, other: Expr) -> bool:
-    """Whether comparing equals comparing keys: same representation and same order."""
+    """Whether comparing the values is the same as comparing their keys: same representation and same order."""
     a, b = column.type, other.type
     if a.oid == b.oid:
         return True
@@ -64,7 +64,7 @@ def comparable_as_stored(column: Col, other: Expr) -> bool:
 
 
 def strip_widening(expr: Expr) -> Expr:
-    """Without a cast that changes the type but no value's key (int4 to int8, varchar to text)."""
+    """Remove casts that change the type but not a value's key (int4 to int8, varchar to text)."""
     while isinstance(expr, Call) and expr.cast and len(expr.args) == 1:
         inner = expr.args[0]
         integers = (21, 23, 20)
@@ -78,13 +78,13 @@ def strip_widening(expr: Expr) -> Expr:
 
 
 def _constraints(scan: Scan) -> dict[int, list[_Constraint]]:
-    """Usable conditions by column id."""
+    """Return the conditions that can bound an index, by column id."""
     own = {c.id for c in scan.columns}
-    held = scan.expressions
+    indexed_exprs = scan.expressions
     found: dict[int, list[_Constraint]] = {}
     for condition in _flatten(scan.filters):
         if isinstance(condition, InList):
-            column = _as_column(condition.arg, held)
+            column = _as_column(condition.arg, indexed_exprs)
             free = not any(columns_of(i).keys() & own for i in condition.items)
             if isinstance(column, Col) and column.id in own and free:
                 if all(comparable_as_stored(column, i) for i in condition.items):
@@ -92,12 +92,12 @@ def _constraints(scan: Scan) -> dict[int, list[_Constraint]]:
                     found.setdefault(column.id, []).append(entry)
             continue
         if isinstance(condition, Quantified) and condition.name == "=" and not condition.all:
-            column, array = _as_column(condition.left, held), condition.array
+            column, array = _as_column(condition.left, indexed_exprs), condition.array
             free = not (columns_of(array).keys() & own or is_volatile(array))
             if isinstance(column, Col) and column.id in own and free:
                 if comparable_as_stored(column, Const(type_by_oid(array.type.element), None)):
                     found.setdefault(column.id, []).append(_Constraint("any", array, condition, (array,)))
-        for column, op, value in _sides(condition, held):
+        for column, op, value in _sides(condition, indexed_exprs):
             if column.id in own and not (columns_of(value).keys() & own) and not is_volatile(value):
                 if comparable_as_stored(column, value):
                     found.setdefault(column.id, []).append(_Constraint(op, value, condition))
@@ -113,24 +113,24 @@ def _flatten(filters: tuple[Expr, ...]) -> Iterator[Expr]:
             yield condition
 
 
-def _as_column(expr: Expr, held: tuple[tuple[Col, Expr], ...]) -> Expr:
-    """An expression that a hidden column of an index holds, as that column."""
+def _as_column(expr: Expr, indexed_exprs: tuple[tuple[Col, Expr], ...]) -> Expr:
+    """Replace an indexed expression by the hidden column that stores it."""
     stripped = strip_widening(expr)
-    if held and not isinstance(stripped, Col):
-        for column, known in held:
+    if indexed_exprs and not isinstance(stripped, Col):
+        for column, known in indexed_exprs:
             if known in (expr, stripped):
                 return column
     return stripped
 
 
 def _is_implied(scan: Scan, index: IndexDesc, constraints: dict[int, list[_Constraint]]) -> bool:
-    """Whether all that the scan looks for is in a partial index."""
+    """Whether the scan's filters imply the index's predicate. This is always true for an index without one."""
     if index.where < 0:
         return True
     column = next(
         col for c, col in zip(scan.table.columns, scan.columns, strict=True) if c.position == index.where
     )
-    wanted = next((expr for held, expr in scan.expressions if held.id == column.id), None)
+    wanted = next((expr for indexed_exprs, expr in scan.expressions if indexed_exprs.id == column.id), None)
     if wanted is None:
         return False
     filters = list(_flatten(scan.filters))
@@ -141,10 +141,12 @@ def _is_implied(scan: Scan, index: IndexDesc, constraints: dict[int, list[_Const
     return True
 
 
-def _sides(condition: Expr, held: tuple[tuple[Col, Expr], ...] = ()) -> Iterator[tuple[Col, str, Expr]]:
+def _sides(
+    condition: Expr, indexed_exprs: tuple[tuple[Col, Expr], ...] = ()
+) -> Iterator[tuple[Col, str, Expr]]:
     if not (isinstance(condition, Call) and condition.operator and condition.name in _FLIPPED):
         return
-    left, right = (_as_column(a, held) for a in condition.args)
+    left, right = (_as_column(a, indexed_exprs) for a in condition.args)
     if isinstance(left, Col):
         yield left, condition.name, right
     if isinstance(right, Col):
@@ -195,7 +197,7 @@ def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator
         if not (index.classes and index.valid and _is_implied(scan, index, constraints)):
             continue
         positions = {col.id: c.position for c, col in zip(scan.table.columns, scan.columns, strict=True)}
-        for side, operator, value in _readings(scan.filters):
+        for side, operator, value in _operator_forms(scan.filters):
             column = _as_column(side, scan.expressions)
             if isinstance(column, Col) and positions.get(column.id) in index.columns:
                 place = index.columns.index(positions[column.id])
@@ -204,8 +206,8 @@ def _searches(scan: Scan, constraints: dict[int, list[_Constraint]]) -> Iterator
                     yield Search(index, place, operator, value)
 
 
-def _readings(filters: tuple[Expr, ...]) -> Iterator[tuple[Expr, str, Expr]]:
-    """Binary operators, from the left and, where there is one for that, from the right."""
+def _operator_forms(filters: tuple[Expr, ...]) -> Iterator[tuple[Expr, str, Expr]]:
+    """Yield each binary operator among the filters as (left, operator, right), and also commuted if possible."""
     for one in _flatten(filters):
         if isinstance(one, Call) and one.operator and len(one.args) == 2:
             yield one.args[0], one.name, one.args[1]
@@ -218,11 +220,13 @@ def _wants_constants(scan: Scan) -> bool:
     filters = list(_flatten(scan.filters))
     sides = [arg for condition in filters for arg in condition.children()]
     known = [part for _, expr in scan.expressions for part in (expr, *_flatten((expr,)))]
-    return any(part != expr and _could_be(part, expr) for part in known for expr in (*filters, *sides))
+    return any(
+        part != expr and _matches_with_params(part, expr) for part in known for expr in (*filters, *sides)
+    )
 
 
-def _could_be(known: Expr, expr: Expr) -> bool:
-    """Whether they are the same, but for parameters in the place of constants."""
+def _matches_with_params(known: Expr, expr: Expr) -> bool:
+    """Whether `expr` equals `known`, except that it may have parameters where `known` has constants."""
     if isinstance(known, Const):
         return known == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
     own, others = known.children(), expr.children()
@@ -230,7 +234,7 @@ def _could_be(known: Expr, expr: Expr) -> bool:
         type(known) is type(expr)
         and len(own) == len(others)
         and (known == expr if not own else expr.with_children(own) == known)
-        and all(map(_could_be, own, others))
+        and all(map(_matches_with_params, own, others))
     )
 
 
@@ -277,7 +281,7 @@ def _path(
         used += sources
     needed = scan.needed if not whole_row else None
     covering = primary or _covers(scan, index, ids, needed)
-    ordered, reverse = _ordered(index, ids, len(equal), in_list is not None, wanted)
+    ordered, reverse = _provided_order(index, ids, len(equal), in_list is not None, wanted)
     scanned = rows
     if limited and (ordered or not wanted) and len(used) >= len(list(_flatten(scan.filters))):
         scanned = min(rows, LIMIT_ROWS)
@@ -324,10 +328,10 @@ def _covers(scan: Scan, index: IndexDesc, ids: dict[int, Col], needed: frozenset
     return wanted <= stored
 
 
-def _ordered(
+def _provided_order(
     index: IndexDesc, ids: dict[int, Col], equal_count: int, has_in_list: bool, wanted: Wanted
 ) -> tuple[bool, bool]:
-    """(whether the index gives the wanted order, whether read backwards)."""
+    """Return whether the index provides the wanted order, and whether it must be read backwards for that."""
     if not wanted:
         return False, False
     if has_in_list:

@@ -1,4 +1,4 @@
-"""The operators that read a family: each member by its own best index, one after the other."""
+"""Planning of Append: each table of a partition or inheritance hierarchy is read through its own best index."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ from txndb.sql.plan.physical import AppendRows, FilterRows, Physical, ProjectRow
 from txndb.sql.types.core import TEXT
 
 
-def append_members(scan: Scan, wanted: Wanted, *, limited: bool) -> Physical:
-    """Rows by the positions of the stand-in, with NULL for what nobody reads. The order is wanted of each member."""
+def plan_append(scan: Scan, wanted: Wanted, *, limited: bool) -> Physical:
+    """Plan the scan of a hierarchy. Rows have the layout of `scan.table`, with NULL in unused columns. The wanted order
+    is requested from each child."""
     assert scan.members is not None
     pruning = Pruning(scan.table.id, scan.levels, scan.filters)
-    members = tuple(_member(scan, member, wanted, limited) for member in scan.members)
+    members = tuple(_plan_child(scan, member, wanted, limited) for member in scan.members)
     rows = [member.rows for member in members] or [1.0]
     return AppendRows(
         layout=_layout(scan),
@@ -37,7 +38,7 @@ def _layout(scan: Scan) -> dict[int, int]:
     return {col.id: column.position for column, col in zip(scan.table.columns, scan.columns, strict=True)}
 
 
-def _member(scan: Scan, member: Scan, wanted: Wanted, limited: bool) -> Physical:
+def _plan_child(scan: Scan, member: Scan, wanted: Wanted, limited: bool) -> Physical:
     oid, stored = scan.columns[-2:]
     layout = _layout(scan)
     later = tuple(f for f in scan.filters if not columns_of(f) or columns_of(f).keys() & {oid.id, stored.id})

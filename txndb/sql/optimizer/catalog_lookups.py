@@ -1,7 +1,7 @@
-"""Which rows of the system catalogue a query asks for: those of one object, or the whole list.
+"""Detection of system catalog scans that ask for one object rather than for all of them.
 
-`WHERE relname = 'x'` uses whatever is called x, and not every relation there is. So DDL on others does not disturb the
-transaction (rule D9). A scan that is not understood here uses the list.
+`WHERE relname = 'x'` depends only on the relations named x, so DDL on other relations does not conflict with the
+transaction (rule D9). Any other scan depends on the whole list.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ BY_NAME: Final = frozenset(
     ("relname", "tablename", "indexname", "sequencename", "table_name", "sequence_name")
 )
 BY_OID: Final = frozenset(("attrelid", "indrelid", "indexrelid", "conrelid", "adrelid", "seqrelid"))
-"""Columns of relations of the system that say which relation or index a row is about."""
+"""These columns of system catalogs identify the relation or index that a row describes."""
 
 
-def rows_asked_for(below: VirtualRows, conditions: tuple[Expr, ...]) -> VirtualRows:
-    """The scan below a filter, told which object the filter names."""
+def narrow_catalog_scan(below: VirtualRows, conditions: tuple[Expr, ...]) -> VirtualRows:
+    """Record in a catalog scan which object the conditions of the filter above it name, if any."""
     for condition in conditions:
         if isinstance(condition, Call) and condition.name == "=" and len(condition.args) == 2:
             for column, value in (condition.args, condition.args[::-1]):
                 by_oid = isinstance(column, Col) and _is_oid(column.name, below)
-                value = _as_written(value)
+                value = _strip_relabel(value)
                 given = isinstance(value, Const) or (isinstance(value, Param) and value.index < OUTER_PARAM)
                 if isinstance(column, Col) and given and (by_oid or column.name in BY_NAME):
                     return msgspec.structs.replace(below, asked=value, by_oid=by_oid)
@@ -38,8 +38,8 @@ def _is_oid(name: str, below: VirtualRows) -> bool:
     return name in BY_OID or (name == "oid" and below.table.name == "pg_class")
 
 
-def _as_written(value: Expr) -> Expr:
-    """Without a cast that changes only the type."""
+def _strip_relabel(value: Expr) -> Expr:
+    """Remove casts that change only the type."""
     while isinstance(value, Call) and value.name.startswith("relabel "):
         value = value.args[0]
     return value

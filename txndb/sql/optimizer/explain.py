@@ -37,7 +37,7 @@ from txndb.txn.api import Lock
 
 
 def expr_text(expr: Expr) -> str:
-    """A bound expression for people."""
+    """Format a bound expression for display."""
     match expr:
         case Const():
             return _constant(expr)
@@ -68,10 +68,10 @@ def expr_text(expr: Expr) -> str:
             return _aggregate(expr)
         case WindowCall():
             return f"{expr.name}({_list(expr.args)}) OVER (…)"
-    return _other(expr)
+    return _special_form_text(expr)
 
 
-def _other(expr: Expr) -> str:
+def _special_form_text(expr: Expr) -> str:
     match expr:
         case Case():
             whens = " ".join(f"WHEN {expr_text(c)} THEN {expr_text(r)}" for c, r in expr.whens)
@@ -93,7 +93,7 @@ def _other(expr: Expr) -> str:
 
 
 def _with_operand(expr: Let) -> Expr:
-    """The body as it was written."""
+    """Return the body with its operand substituted, as it was written."""
 
     def replace(node: Expr) -> Expr | None:
         if isinstance(node, Let):
@@ -134,7 +134,7 @@ def _aggregate(expr: Aggregate) -> str:
 
 
 def explain(plan: ph.Plan) -> list[str]:
-    """The plan's lines."""
+    """Return the lines of EXPLAIN for a plan."""
     lines: list[str] = []
     root = plan.root
     match root:

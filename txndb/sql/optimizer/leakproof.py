@@ -1,4 +1,4 @@
-"""Which conditions may meet a row that their author must not see: those that cannot fail or have an effect by it."""
+"""Leakproof conditions cannot fail or have side effects, so they may run on rows that the user must not see."""
 
 from __future__ import annotations
 
@@ -53,8 +53,8 @@ def _compares(expr: Expr) -> bool:
 
 
 def computed_bound(condition: Expr) -> Expr | None:
-    """Of a comparison that would be leakproof but for a side that is the same for all rows, that side. Once it was
-    computed without a row, it cannot fail with one."""
+    """If a comparison is leakproof except for one side that is the same for all rows, return that side. Once it has
+    been evaluated without a row, it cannot fail on one."""
     if not _compares(condition):
         return None
     others = [side for side in condition.children() if not is_leakproof(side)]

@@ -1,4 +1,4 @@
-"""Which partitions a scan has to read. It is decided each time the scan runs, since literals are parameters too.
+"""Partition pruning. It happens each time a scan runs, since literals are parameters too.
 
 Every filter is still applied to the rows: a condition that is not understood here only prunes nothing.
 """
@@ -15,18 +15,18 @@ from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import SqlType, element_of
 
 Test = Callable[[Sequence[Any]], set[int]]
-"""From `Pruning.values`, evaluated, to the partitions of one table that may have rows."""
+"""A function from the evaluated `Pruning.values` to the partitions of one table that may have matching rows."""
 
-_TURNED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_COMMUTED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
 class Pruning:
-    """Of one scan."""
+    """The pruning steps of one scan."""
 
     def __init__(self, table_id: int, levels: Mapping[int, PartitionLevel], filters: Sequence[Expr]) -> None:
         self._root, self._levels = table_id, levels
         self.values: list[Expr] = []
-        """What keys are compared with."""
+        """The expressions that partition keys are compared with."""
         self._tests = {one: self._all(level, filters) for one, level in levels.items()}
 
     @property
@@ -34,7 +34,7 @@ class Pruning:
         return any(self._tests.values())
 
     def members(self, values: Sequence[Any], table_id: int = 0) -> list[int]:
-        """The tables to read, in order."""
+        """Return the ids of the leaf partitions to read, in order."""
         table_id = table_id or self._root
         if table_id not in self._levels:
             return [table_id]
@@ -49,7 +49,8 @@ class Pruning:
     def _all(self, level: PartitionLevel, conditions: Sequence[Expr]) -> Test | None:
         if len(level.key) > 1:
             equal = [
-                [v for c in conditions for op, v in _compared(part, c) if op == "="] for part in level.key
+                [v for c in conditions for op, v in _key_comparisons(part, c) if op == "="]
+                for part in level.key
             ]
             if all(equal):
                 slots = [self._slot(some[0]) for some in equal]
@@ -68,16 +69,18 @@ class Pruning:
                 return _any([self._all(level, (arg,)) for arg in condition.args])
             case IsTest(test="NULL", negated=False) if condition.arg == key:
                 return lambda _: {division.find((None,))}
-            case InList() if all(_is_about(key, condition.arg, item, item.type) for item in condition.items):
+            case InList() if all(
+                _compares_key(key, condition.arg, item, item.type) for item in condition.items
+            ):
                 return _any([self._comparison(division, "=", item) for item in condition.items])
-            case Quantified(name="=", all=False, array=array) if _is_about(
+            case Quantified(name="=", all=False, array=array) if _compares_key(
                 key, condition.left, array, element_of(array.type)
             ):
                 slot = self._slot(array)
                 return lambda values: {
                     one for v in _elements(values[slot]) for one in division.may_hold("=", v)
                 }
-        for operator, value in _compared(key, condition):
+        for operator, value in _key_comparisons(key, condition):
             if operator == "=" or division.strategy != "hash":
                 return self._comparison(division, operator, value)
         return None
@@ -95,18 +98,18 @@ def _any(tests: Sequence[Test | None]) -> Test | None:
     return (lambda values: {one for test in tests if test for one in test(values)}) if all(tests) else None
 
 
-def _compared(key: Expr, condition: Expr) -> Iterator[tuple[str, Expr]]:
-    """The condition as `key operator value`, if it is that."""
-    if isinstance(condition, Call) and condition.operator and condition.name in _TURNED:
+def _key_comparisons(key: Expr, condition: Expr) -> Iterator[tuple[str, Expr]]:
+    """Yield (operator, value) if the condition can be read as `key operator value`."""
+    if isinstance(condition, Call) and condition.operator and condition.name in _COMMUTED:
         left, right = condition.args
-        if _is_about(key, left, right, right.type):
+        if _compares_key(key, left, right, right.type):
             yield condition.name, right
-        elif _is_about(key, right, left, left.type):
-            yield _TURNED[condition.name], left
+        elif _compares_key(key, right, left, left.type):
+            yield _COMMUTED[condition.name], left
 
 
-def _is_about(key: Expr, side: Expr, value: Expr, type_: SqlType | None) -> bool:
-    """Whether one side is the key, and the other is known beforehand and ordered as keys are."""
+def _compares_key(key: Expr, side: Expr, value: Expr, type_: SqlType | None) -> bool:
+    """Whether `side` is the partition key, and `value` is known before the scan and sorts as the key does."""
     if type_ is None or key not in (side, strip_widening(side)) or columns_of(value) or is_volatile(value):
         return False
     oids = {key.type.oid, side.type.oid, type_.oid}

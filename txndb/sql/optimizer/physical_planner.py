@@ -1,6 +1,6 @@
-"""From logical to physical: access paths, join methods and order of inputs, sorts that an index makes needless.
+"""Physical planning: access paths, join methods and join order, and removal of sorts that an index provides.
 
-The consumer's wanted order and limit travel down with `choose`; what an operator gives is read off its `ordering`.
+`choose` passes the consumer's required order and limit down. An operator states the order it provides in `ordering`.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from txndb.sql.optimizer.access_paths import (
     comparable_as_stored,
     strip_widening,
 )
-from txndb.sql.optimizer.append import append_members
-from txndb.sql.optimizer.catalog_lookups import rows_asked_for
-from txndb.sql.optimizer.decorrelate import decorrelated
+from txndb.sql.optimizer.append import plan_append
+from txndb.sql.optimizer.catalog_lookups import narrow_catalog_scan
+from txndb.sql.optimizer.decorrelate import decorrelate
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Call, Col, Const, Expr, Param, columns_of, is_volatile, transform, walk
@@ -55,31 +55,31 @@ from txndb.sql.plan.physical import (
 from txndb.sql.types.core import INT8
 
 GROUP_SHARE = 0.1
-FAMILY_LOOKUPS_MAX = 100
-"""A family is asked for each row of a join's other side only where so few are expected."""
+APPEND_LOOKUPS_MAX = 100
+"""A join probes a partitioned or inherited table row by row only if at most this many outer rows are expected."""
 
 
 class RequiredProps(msgspec.Struct, frozen=True):
-    """What the consumer would like: an order, and whether it stops early."""
+    """The properties that the consumer of a plan asks for: an order, and whether it stops early."""
 
     order: Wanted = ()
     limited: bool = False
 
 
-NOTHING = RequiredProps()
+NO_PROPS = RequiredProps()
 
 
 def slots(columns: Sequence[Col]) -> dict[int, int]:
-    """The layout of compact rows."""
+    """Return the layout of rows that hold exactly these columns, in order."""
     return {c.id: i for i, c in enumerate(columns)}
 
 
-def choose(node: lo.Logical, want: RequiredProps = NOTHING) -> Physical:
-    """The physical plan of a logical one."""
+def choose(node: lo.Logical, want: RequiredProps = NO_PROPS) -> Physical:
+    """Choose the physical plan for a logical plan."""
     yield_point(5)
     match node:
         case lo.Scan():
-            return (choose_path if node.members is None else append_members)(
+            return (choose_path if node.members is None else plan_append)(
                 node, want.order, limited=want.limited
             )
         case lo.VirtualScan():
@@ -123,10 +123,10 @@ def choose(node: lo.Logical, want: RequiredProps = NOTHING) -> Physical:
             return _set_op(node)
         case lo.Apply():
             return _apply(node, want)
-    return _shared_or_repeated(node, want)
+    return _cte_or_lock_rows(node, want)
 
 
-def _shared_or_repeated(node: lo.Logical, want: RequiredProps) -> Physical:
+def _cte_or_lock_rows(node: lo.Logical, want: RequiredProps) -> Physical:
     match node:
         case lo.ClaimRows():
             rows = choose(node.input, RequiredProps(want.order) if _may_skip(node.targets) else want)
@@ -174,7 +174,7 @@ def _filter(below: Physical, conditions: tuple[Expr, ...]) -> Physical:
     if not conditions:
         return below
     if isinstance(below, VirtualRows):
-        below = rows_asked_for(below, conditions)
+        below = narrow_catalog_scan(below, conditions)
     return FilterRows(
         layout=below.layout,
         width=below.width,
@@ -205,7 +205,7 @@ def _project(node: lo.Project, want: RequiredProps) -> Physical:
         and all(isinstance(e, Col) for e in exprs)
         and not any(map(is_volatile, below.exprs))
     ):
-        # a projection of a projection's columns is one projection, but for what must be evaluated once
+        # merge the two projections, since the lower one has nothing that must be evaluated only once
         exprs = tuple(below.exprs[below.layout[e.id]] for e in exprs if isinstance(e, Col))
         below = below.input
     keep = 0
@@ -255,7 +255,7 @@ def _sort(node: lo.Sort, want: RequiredProps) -> Physical:
         below = choose(node.input, RequiredProps(wanted, want.limited))
         if satisfies(below, wanted):
             return below
-    if wanted is None or not want.limited or not _members_satisfy(below, wanted):
+    if wanted is None or not want.limited or not _children_satisfy(below, wanted):
         below = choose(node.input)
     return SortRows(
         layout=below.layout,
@@ -269,25 +269,27 @@ def _sort(node: lo.Sort, want: RequiredProps) -> Physical:
     )
 
 
-def _members_satisfy(below: Physical, wanted: Wanted) -> bool:
-    """Whether the rows are a family's, and those of each member come in the wanted order."""
+def _children_satisfy(below: Physical, wanted: Wanted) -> bool:
+    """Whether the rows come from an Append whose children each provide the wanted order."""
     if isinstance(below, ProjectRows):
-        return _members_satisfy(below.input, wanted)
+        return _children_satisfy(below.input, wanted)
     return isinstance(below, AppendRows) and all(satisfies(member, wanted) for member in below.members)
 
 
 def _limit(node: lo.Limit, want: RequiredProps) -> Physical:
     below = choose(node.input, RequiredProps(want.order, limited=node.limit is not None))
     bounds = tuple(b for b in (node.limit, node.offset) if b is not None)
-    if node.limit is not None and not any(map(is_volatile, bounds)):  # each who has them evaluates them
+    if node.limit is not None and not any(map(is_volatile, bounds)):  # each operator evaluates them again
         below = push_limit(below, bounds)
-    # Only what is given out is computed, but side effects also happen for the rows that OFFSET skips.
+    # Project only the rows that are returned, unless side effects must also happen for those that OFFSET skips.
     if isinstance(below, ProjectRows) and (node.offset is None or not has_side_effects(below.exprs)):
-        return msgspec.structs.replace(below, input=_limited(below.input, node), rows=min(below.rows, 10.0))
-    return _limited(below, node)
+        return msgspec.structs.replace(
+            below, input=_limit_rows(below.input, node), rows=min(below.rows, 10.0)
+        )
+    return _limit_rows(below, node)
 
 
-def _limited(below: Physical, node: lo.Limit) -> Physical:
+def _limit_rows(below: Physical, node: lo.Limit) -> Physical:
     return LimitRows(
         layout=below.layout,
         width=below.width,
@@ -307,9 +309,9 @@ def _may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
 
 
 def push_limit(node: Physical, bounds: tuple[Expr, ...]) -> Physical:
-    """Tell scans and sorts that only the first so many rows are wanted."""
+    """Push a limit, the sum of `bounds`, down into scans and sorts."""
     match node:
-        case SortRows() if node.ordering and _members_satisfy(node.input, node.ordering):
+        case SortRows() if node.ordering and _children_satisfy(node.input, node.ordering):
             return msgspec.structs.replace(node, limit=bounds, input=push_limit(node.input, bounds))
         case AppendRows():
             return msgspec.structs.replace(node, members=tuple(push_limit(m, bounds) for m in node.members))
@@ -341,8 +343,8 @@ def _aggregation(node: lo.Aggregation) -> Physical:
     wanted: Wanted = ()
     if node.keys and all(isinstance(k, Col) for k in node.keys):
         wanted = tuple((k.id, False) for k in node.keys if isinstance(k, Col))
-    below = choose(node.input, RequiredProps(wanted) if _cheap_order(node.input) else NOTHING)
-    ordered = bool(wanted) and _grouped(below, wanted)
+    below = choose(node.input, RequiredProps(wanted) if _cheap_order(node.input) else NO_PROPS)
+    ordered = bool(wanted) and _is_grouped(below, wanted)
     nonnull = frozenset(
         c.id
         for c, k in zip(node.columns, node.keys, strict=False)
@@ -382,7 +384,7 @@ def _cheap_order(node: lo.Logical) -> bool:
     return isinstance(node, lo.Scan) and node.members is None
 
 
-def _grouped(below: Physical, wanted: Wanted) -> bool:
+def _is_grouped(below: Physical, wanted: Wanted) -> bool:
     """Whether equal keys come together: the leading columns of the order are the keys, in any sequence."""
     keys = {c for c, _ in wanted} - below.fixed
     leading = {c for c, _ in below.ordering[: len(keys)]}
@@ -407,7 +409,7 @@ def _set_op(node: lo.SetOp) -> Physical:
 
 
 def compact(below: Physical, columns: Sequence[Col]) -> Physical:
-    """Rows of exactly these columns, in order."""
+    """Project the rows to exactly these columns, in order."""
     if below.layout == slots(columns) and below.width == len(columns):
         return below
     return ProjectRows(
@@ -457,15 +459,15 @@ def _apply(node: lo.Apply, want: RequiredProps) -> Physical:
         may_fail=node.may_fail,
         again=bool(node.outer) and lo.is_volatile_plan(node.subplan),
         first=node.param if node.first else None,
-        keyed=_keyed(node, subplan) if node.kind in ("exists", "set") and node.outer else None,
+        keyed=_hashed_subplan(node, subplan) if node.kind in ("exists", "set") and node.outer else None,
     )
 
 
-def _keyed(node: lo.Apply, single: Physical) -> HashedSubPlan | None:
-    """The way to answer for all rows at once, if there is one; `single` is that for one row."""
+def _hashed_subplan(node: lo.Apply, single: Physical) -> HashedSubPlan | None:
+    """Return a hashed subplan that serves all outer rows, if possible. `single` is the plan for one outer row."""
     if lo.is_volatile_plan(node.subplan) or _has_locks(node.subplan):
         return None
-    found = decorrelated(node)
+    found = decorrelate(node)
     if found is None:
         return None
     plan, pairs = found
@@ -478,7 +480,7 @@ def _keyed(node: lo.Apply, single: Physical) -> HashedSubPlan | None:
 
 
 def _seeks(node: Physical, own: set[int]) -> bool:
-    """Whether these parameters bound an index."""
+    """Whether any of the parameters `own` bounds an index scan in the plan."""
     if isinstance(node, IndexScan):
         b = node.bounds
         ends = [*b.equal, *(b.in_list or ()), *(e for e in (b.low, b.high) if e is not None)]
@@ -496,7 +498,7 @@ def _join(node: lo.Join, want: RequiredProps) -> Physical:
         )
         return _join(swapped, want)
     left_ids = {c.id for c in node.left.columns}
-    inner_want = want if want.order and all(c in left_ids for c, _ in want.order) else NOTHING
+    inner_want = want if want.order and all(c in left_ids for c, _ in want.order) else NO_PROPS
     left = choose(node.left, RequiredProps(inner_want.order, False))
     right = choose(node.right)
     pairs, rest = _equalities(node)
@@ -533,7 +535,7 @@ def _join(node: lo.Join, want: RequiredProps) -> Physical:
 
 
 def _has_locks(node: lo.Logical) -> bool:
-    """Whether rows are locked below: a data change's target has to stay leftmost."""
+    """Whether the plan locks rows. The target table of DML does, and has to stay leftmost."""
     if isinstance(node, lo.Scan):
         return bool(node.lock)
     return any(_has_locks(child) for child in node.inputs())
@@ -553,7 +555,7 @@ def _joined_nonnull(kind: str, left: Physical, right: Physical) -> frozenset[int
 
 
 def _equalities(node: lo.Join) -> tuple[list[tuple[Expr, Expr]], list[Expr]]:
-    """Equalities between an expression of the left and one of the right; the other conditions."""
+    """Split the join conditions into equalities between a left and a right expression, and the rest."""
     left_ids = {c.id for c in node.left.columns}
     right_ids = {c.id for c in node.right.columns}
     pairs: list[tuple[Expr, Expr]] = []
@@ -579,14 +581,14 @@ def _equalities(node: lo.Join) -> tuple[list[tuple[Expr, Expr]], list[Expr]]:
 def _lookup(
     node: lo.Join, left: Physical, right: Physical, pairs: list[tuple[Expr, Expr]], rest: list[Expr]
 ) -> Physical | None:
-    """A lookup join, where the right is a table with an index on join columns and reading it whole costs more."""
+    """Plan a lookup join if the right side is a table with an index on join columns and a full read costs more."""
     if not isinstance(node.right, lo.Scan) or not pairs:
         return None
     scan = node.right
     if scan.guarded and scan.members is not None and not all(map(is_leakproof, node.conditions)):
         return None  # they would be among the scan's filters, which have no order
     if scan.members is not None:
-        return _lookup_in_family(node, scan) if left.rows <= FAMILY_LOOKUPS_MAX else None
+        return _lookup_in_append(node, scan) if left.rows <= APPEND_LOOKUPS_MAX else None
     by_id = {c.id: c for c in scan.columns}
     extra: list[Call] = []
     for condition in node.conditions:
@@ -626,23 +628,23 @@ def _lookup(
     )
 
 
-def _lookup_in_family(node: lo.Join, scan: lo.Scan) -> Physical | None:
-    """The join as a lateral one, if every member has an index for it. It prunes for each row."""
+def _lookup_in_append(node: lo.Join, scan: lo.Scan) -> Physical | None:
+    """Plan the join as a lateral one if every child table has an index for it. Partitions are pruned for each row."""
     given = [col for col in node.left.columns if any(col.id in columns_of(c) for c in node.conditions)]
     if len(given) > len(scan.probes) or any(map(is_volatile, node.conditions)):
         return None
     outer = dict(zip(given, scan.probes, strict=False))
 
-    def handed(expr: Expr) -> Expr | None:
+    def as_param(expr: Expr) -> Expr | None:
         return Param(expr.type, outer[expr]) if isinstance(expr, Col) and expr in outer else None
 
     probe = msgspec.structs.replace(
-        scan, filters=(*scan.filters, *(transform(c, handed) for c in node.conditions))
+        scan, filters=(*scan.filters, *(transform(c, as_param) for c in node.conditions))
     )
     if not all(_seeks(member, set(scan.probes)) for member in choose(probe).inputs()):
         return None
     kind: lo.ApplyKind = "lateral" if node.kind == "INNER" else "lateral-left"
-    return _apply(lo.Apply(node.columns, node.left, probe, kind, tuple(outer.items())), NOTHING)
+    return _apply(lo.Apply(node.columns, node.left, probe, kind, tuple(outer.items())), NO_PROPS)
 
 
 def _is_pair(condition: Call, own: dict[int, Col]) -> bool:

@@ -49,7 +49,7 @@ _LEAVES = (int, str, ast.Literal, ast.Param, ast.ColumnRef)
 
 
 def rewrite(plan: Logical, trace: Trace | None = None) -> Logical:
-    """All rules in order; `trace` is told the plan after each."""
+    """Apply all rewrite rules in order. `trace` is called with the plan after each."""
     for rule in RULES:
         plan = rule(plan)
         if trace is not None:
@@ -58,8 +58,8 @@ def rewrite(plan: Logical, trace: Trace | None = None) -> Logical:
 
 
 def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True) -> Plan:
-    """Plan a query or a data change. Parameters nothing gave a type are text. 42501 without the rights for it, unless
-    the plan is only to be looked at."""
+    """Plan a query or a DML statement. Parameters of undetermined type become text. Raise 42501 if a privilege is
+    missing, unless the plan is not meant to be run."""
     st.demands.with_policies = to_run
     if st.variables is not None:
         node = st.variables.prepared(st, node)
@@ -68,7 +68,7 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
     st.plan_change = partial(_plan_change, st)
     plan = _plan_query(st, node) if isinstance(node, ast.Query) else _plan_change(st, node)
     read = len(st.changes)
-    _check_unnamed(st)
+    _check_unreferenced_ctes(st)
     if to_run:
         st.demands.check_all()
     if st.changes:
@@ -89,7 +89,7 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         st.calls = st.may_write = True  # RETURNING currval() must run between two rows' defaults
     return msgspec.structs.replace(
         plan,
-        calls=st.calls or len(set(targets)) < len(targets),  # two changes may meet in a row
+        calls=st.calls or len(set(targets)) < len(targets),  # two changes may hit the same row
         may_write=st.may_write,
         has_effects=st.has_effects,
         relations=tuple(st.relations),
@@ -136,8 +136,8 @@ def _plan_call(st: BindContext, node: CallProcedure) -> Plan:
     return Plan(root=root, output=output or None, kind="CALL", procedure=call.fn)
 
 
-def _check_unnamed(st: BindContext) -> None:
-    """Common tables that nothing names are not run, but have to be right."""
+def _check_unreferenced_ctes(st: BindContext) -> None:
+    """Bind the unreferenced CTEs, which do not run but must be valid."""
     while st.unnamed:
         table, (common, visible) = st.unnamed.popitem()
         st.ctes, scope = visible[: common.level], common.scope
@@ -149,7 +149,7 @@ def _check_unnamed(st: BindContext) -> None:
 
 
 def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
-    """AS OF SYSTEM TIME moves a whole statement into the past; on a part of one it must not be overlooked."""
+    """Reject AS OF SYSTEM TIME on a part of a statement, where it would otherwise be ignored."""
     if isinstance(node, _LEAVES):
         return
     if isinstance(node, ast.Select) and node.as_of is not None and node is not top:
@@ -186,7 +186,7 @@ def _plan_query(st: BindContext, node: ast.Query) -> Plan:
 
 
 def too_many_targets() -> SqlError:
-    """More columns than a result may have."""
+    """Return the error for a result with too many columns."""
     return sql_error("54011", f"target lists can have at most {TARGETS_MAX} entries")
 
 
@@ -197,7 +197,7 @@ def _locks(node: Physical) -> bool:
 
 
 def output_columns(st: BindContext, names: list[str], exprs: tuple[Expr, ...]) -> tuple[OutputColumn, ...]:
-    """The result's description."""
+    """Describe the columns of a result."""
     made = []
     for name, expr in zip(names, exprs, strict=True):
         table_id, number = st.origins.get(expr.id, (0, 0)) if isinstance(expr, Col) else (0, 0)
@@ -251,7 +251,7 @@ def _plan_dml(st: BindContext, bound: BoundDml) -> Plan:
 
 
 def _target_first(below: Physical, columns: tuple[Col, ...], layout: dict[int, int], width: int) -> Physical:
-    """Rows that begin with the target's, as it is stored."""
+    """Project the rows so that they begin with the target table's row in its stored layout."""
     stored = {layout[col.id]: col for col in columns if col.id in layout}
     exprs = [stored.get(position, Const(TEXT, None)) for position in range(width)]
     exprs += [col for col in columns if col.id not in layout]
@@ -260,7 +260,7 @@ def _target_first(below: Physical, columns: tuple[Col, ...], layout: dict[int, i
 
 
 def _rewrite_target(bound: BoundDml) -> Logical:
-    """Rewritten with all of the target's columns kept, whatever the statement reads."""
+    """Rewrite the input of a DML statement without pruning any column of its target table."""
     plan = rewrite(bound.input)
     return _keep_all(plan, bound.columns)
 

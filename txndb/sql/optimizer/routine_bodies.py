@@ -1,4 +1,4 @@
-"""The body of a function as it is run, and checked when it is made: its statements, and the types of its variables."""
+"""Binding of routine bodies, to run them and to validate them at CREATE: their statements and variable types."""
 
 from __future__ import annotations
 
@@ -64,8 +64,8 @@ class Declared(NamedTuple):
 
 
 class BoundBody(NamedTuple):
-    """Slots begin with the parameters (of SQL: the inputs). In PL/pgSQL FOUND follows, and in a trigger then NEW, OLD,
-    the new and the old transition table, and `TRIGGER_VARIABLES`."""
+    """A bound routine body. Its slots begin with the parameters (in SQL functions, only the inputs). In PL/pgSQL, FOUND
+    follows, and in a trigger then NEW, OLD, the new and the old transition table, and `TRIGGER_VARIABLES`."""
 
     code: pl.Routine | list[pl.Sql]
     declared: list[Declared]
@@ -108,7 +108,7 @@ def _of_field(st: BindContext, rows: SqlType, name: str) -> Declared:
 def bind_body(
     st: BindContext, function: FunctionDesc, call: RoutineCall, trigger: TriggerDesc | None = None
 ) -> BoundBody:
-    """The body for the types of one call; a trigger's result is a row of its table."""
+    """Bind a body for the types of one call. The result type of a trigger function is the row type of its table."""
     declared = [Declared(type_, a.domain_id) for type_, a in zip(call.types, function.arguments, strict=True)]
     if function.language == "sql":
         inputs, text = function.inputs, function.body
@@ -152,7 +152,7 @@ def _special_variables(
 
 
 def must_know_language(name: str) -> None:
-    """0A000 or 42704 for others than SQL and PL/pgSQL."""
+    """Raise 0A000 or 42704 for a language other than SQL and PL/pgSQL."""
     if name in ("c", "internal"):
         raise FeatureNotSupportedError(f"functions in language {name} are not supported")
     if name not in ("sql", "plpgsql"):
@@ -161,7 +161,7 @@ def must_know_language(name: str) -> None:
 
 @contextmanager
 def located_in(body: Body) -> Iterator[None]:
-    """Positions in a body become those in the statement that has it."""
+    """Convert the position of an error in a body to a position in the enclosing statement."""
     try:
         yield
     except TxndbError as error:
@@ -170,7 +170,7 @@ def located_in(body: Body) -> Iterator[None]:
 
 
 def bind_when(st: BindContext, table: TableDesc | ViewDesc, condition: ast.Expr) -> Expr:
-    """A trigger's WHEN. The ids of its columns are their places in NEW followed by OLD."""
+    """Bind a trigger's WHEN condition. Its column ids are positions in NEW followed by OLD."""
     fields = as_fields(column for column in table.columns if not column.hidden)
     scope = Scope()
     for side, first in (("new", 0), ("old", len(fields))):
@@ -182,14 +182,14 @@ def bind_when(st: BindContext, table: TableDesc | ViewDesc, condition: ast.Expr)
 
 
 def declared_call(function: FunctionDesc) -> RoutineCall:
-    """A call with the very types that the function declares."""
+    """Return a call with exactly the types that the function declares."""
     return RoutineCall(
         function.id, tuple(type_by_oid(a.type_oid) for a in function.arguments), result_type(function)
     )
 
 
 def plan_sql_body(st: BindContext, function: FunctionDesc) -> list[SqlType] | None:
-    """Plan the statements of a function in SQL, noting in `st` what they name; the types of the last one's columns."""
+    """Plan an SQL function's statements, recording their references in `st`. Return the last one's column types."""
     body = bind_body(st, function, declared_call(function))
     output = None
     for sql in cast(list[pl.Sql], body.code):

@@ -55,7 +55,7 @@ class Const(Expr, frozen=True):
 
 
 class Untyped(Const, frozen=True):
-    """A quoted literal, of unknown type: read as soon as its type is known. `position` is for that error."""
+    """A quoted literal of unknown type, which is parsed once its type is known. `position` locates a parse error."""
 
     position: int = 0
 
@@ -67,7 +67,7 @@ class Untyped(Const, frozen=True):
 
 
 class Param(Expr, frozen=True):
-    """A parameter of the statement, from 0: the client's, then lifted literals; from OUTER_PARAM: outer columns."""
+    """A parameter, numbered from 0: first the client's, then lifted literals, and from OUTER_PARAM outer columns."""
 
     index: int
 
@@ -89,7 +89,7 @@ class Col(Expr, frozen=True):
 class Call(Expr, frozen=True):
     """A function, operator or cast applied to arguments. `source` is a Python template over {0}, {1}, …
 
-    Two that are written alike are equal, also if they are volatile: GROUP BY and ORDER BY mean an output column then.
+    Calls that are written alike are equal even if volatile, so that GROUP BY and ORDER BY can match an output column.
     """
 
     name: str
@@ -227,7 +227,7 @@ class Case(Expr, frozen=True):
 
 
 class Let(Expr, frozen=True):
-    """`body`, where `Operand` is `value`: evaluated once, however often it is named."""
+    """The expression `body`, in which `Operand` stands for `value`. `value` is evaluated only once."""
 
     value: Expr
     body: Expr
@@ -240,14 +240,14 @@ class Let(Expr, frozen=True):
 
 
 class Each(Let, frozen=True):
-    """The array `value`, after `body` was evaluated with each of its elements as `Operand`: for its errors."""
+    """The array `value`. `body` is evaluated with each element as its `Operand`, only to raise errors."""
 
     def with_children(self, children: tuple[Expr, ...]) -> Expr:
         return Each(self.type, *children)
 
 
 class Operand(Expr, frozen=True):
-    """The value of the innermost `Let` around it."""
+    """The value of the innermost enclosing `Let`."""
 
 
 class Coalesce(Expr, frozen=True):
@@ -297,7 +297,7 @@ class MakeArray(Expr, frozen=True):
 
     items: tuple[Expr, ...]
     names: tuple[str, ...] = ()
-    """Of the fields of a table's row."""
+    """The field names, if this is the row of a table."""
 
     def children(self) -> tuple[Expr, ...]:
         return self.items
@@ -372,8 +372,8 @@ class Grouping(Expr, frozen=True):
 class Frame(msgspec.Struct, frozen=True):
     """The rows around the current one that a window function sees: by default all up to its last peer.
 
-    `start` and `end`: unbounded preceding, preceding, current, following, unbounded following. `first` and `last` are
-    distances. With RANGE and distances `value` is compared with `low` and `high`, the values that far away.
+    `start` and `end` are each "unbounded preceding", "preceding", "current", "following" or "unbounded following".
+    `first` and `last` are their offsets. In RANGE mode with offsets, `value` is compared with `low` and `high`.
     """
 
     mode: str = "RANGE"
@@ -403,7 +403,7 @@ class SetCall(Expr, frozen=True):
         return SetCall(self.type, self.maker, children, self.results, self.position)
 
     def __eq__(self, other: object) -> bool:
-        """Wherever they stand."""
+        """Compare two calls, ignoring their positions."""
         if not isinstance(other, SetCall):
             return NotImplemented
         return (self.maker, self.args, self.results) == (other.maker, other.args, other.results)
@@ -418,7 +418,7 @@ class WindowCall(Expr, frozen=True):
     name: str
     args: tuple[Expr, ...]
     spec: Any
-    """Of an aggregate: the `types` package's."""
+    """The `types` package's Aggregate, if the function is an aggregate."""
     filter: Expr | None
     partition: tuple[Expr, ...]
     order: tuple[tuple[Expr, bool, bool], ...]
@@ -481,7 +481,7 @@ def is_volatile(expr: Expr) -> bool:
 
 
 def needs_grouping(expr: Expr) -> bool:
-    """Whether it has a value for a group only."""
+    """Whether the expression contains an aggregate or GROUPING call."""
     return any(isinstance(node, Aggregate | Grouping) for node in walk(expr))
 
 
@@ -566,7 +566,7 @@ class MemberSet:
         return None if self.has_null else False
 
     def test_row(self, row: tuple[Any, ...]) -> bool | None:
-        """The same where the members are rows: unknown if one differs from `row` by NULLs only."""
+        """Like `test`, for members that are rows. The result is NULL if a member differs from `row` only by NULLs."""
         if self._with_nulls is None:
             self._with_nulls = [member for member in self.members if None in member]
         whole = None not in row

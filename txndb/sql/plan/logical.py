@@ -50,20 +50,20 @@ class Scan(Logical, frozen=True, eq=False):
     alias: str
     filters: tuple[Expr, ...] = ()
     needed: frozenset[int] | None = None
-    """Ids of the columns anything above reads; None: all."""
+    """The ids of the columns that the operators above read, or None for all."""
     lock: Lock = Lock.NONE
     """How the rows that it chooses are locked, beyond what any read of the transaction locks."""
     wait_policy: str = ""
     """BLOCK, NOWAIT or SKIP LOCKED if a locking clause names the table. With SKIP LOCKED the scan locks nothing."""
     expressions: tuple[tuple[Col, Expr], ...] = ()
-    """What the hidden columns of indexes hold: expressions, and the conditions of partial ones."""
+    """The hidden columns of indexes, each with its index expression or partial-index predicate."""
     members: tuple[Scan, ...] | None = None
-    """Of a family, for which `table` stands in (`families`). Columns of one name have one id."""
+    """The child scans, if `table` describes a whole hierarchy. Columns of the same name share one id."""
     levels: dict[int, PartitionLevel] = {}
     probes: tuple[int, ...] = ()
-    """Spare parameters, by which a join may hand its other side's columns to a family."""
+    """Spare parameters, through which a join may pass the columns of its other side to the child scans."""
     guarded: bool = False
-    """Its filters hide rows (`Barrier`)."""
+    """Whether the filters come from a security barrier (`Barrier`)."""
 
 
 class VirtualScan(Logical, frozen=True, eq=False):
@@ -76,8 +76,8 @@ class VirtualScan(Logical, frozen=True, eq=False):
 class FunctionScan(Logical, frozen=True, eq=False):
     """Rows made by a set-returning function in FROM.
 
-    With `lockstep` there are several, (name, number of arguments, number of columns) each: they advance together, the
-    shorter padded with NULL; `args` are those of all.
+    `lockstep` lists several functions as (name, number of arguments, number of columns). They advance together, and the
+    shorter results are padded with NULL. `args` then holds the arguments of all of them.
     """
 
     name: str
@@ -106,8 +106,8 @@ class Filter(Logical, frozen=True, eq=False):
 
 
 class Barrier(Logical, frozen=True, eq=False):
-    """The rows that policies or a view let a role see: nothing of the statement that could tell of a row gets below.
-    It is there until conditions have their places (`rules.push_filters`)."""
+    """A security barrier above the rows that policies or a view let a role see. No condition that could leak a row
+    moves below it. `rules.push_filters` removes it once the conditions are placed."""
 
     input: Logical
 
@@ -197,7 +197,7 @@ class Sort(Logical, frozen=True, eq=False):
 
 
 class Limit(Logical, frozen=True, eq=False):
-    """Skip `offset` rows, then at most `limit`; None: none, all."""
+    """Skip `offset` rows, then return at most `limit`. Either may be None."""
 
     input: Logical
     limit: Expr | None
@@ -250,8 +250,8 @@ class Apply(Logical, frozen=True, eq=False):
     subplan's columns and repeats the row per result row (with `lateral-left`, NULLs where there is none).
     `outer` pairs each column of the input that the subplan reads with the parameter it reads it as.
 
-    A scalar subplan that reads none has a parameter for its value. With `first` it runs before the input, whose
-    conditions use that: they may bound an index.
+    An uncorrelated scalar subplan has a parameter, `param`, for its value. With `first` it runs before the input as an
+    init plan, so that the input's conditions can use the parameter to bound an index.
     """
 
     input: Logical
@@ -261,7 +261,7 @@ class Apply(Logical, frozen=True, eq=False):
     param: int | None = None
     first: bool = False
     may_fail: bool = False
-    """An error that comes of the data is the column's value, for whoever reads it."""
+    """Whether a data error becomes the column's value, to be raised only if that value is read."""
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.input, self.subplan)
@@ -276,7 +276,7 @@ class Apply(Logical, frozen=True, eq=False):
 
 
 class Shared(Logical, frozen=True, eq=False):
-    """Rows of a volatile common table: whichever reference (`number` is the same) runs first makes them for all."""
+    """A volatile CTE. The references with the same `number` share its rows, which the first one to run computes."""
 
     input: Logical
     number: int
@@ -311,8 +311,8 @@ class ClaimRows(Logical, frozen=True, eq=False):
 
 
 class Recursive(Logical, frozen=True, eq=False):
-    """The rows of `base`, and again and again those that `step` makes of what came last, without `all` only new ones;
-    the columns are its own."""
+    """A recursive union: the rows of `base`, then repeatedly those that `step` makes from the previous round. Without
+    `all`, duplicates are dropped. The operator has columns of its own."""
 
     base: Logical
     step: Logical
@@ -327,7 +327,7 @@ class Recursive(Logical, frozen=True, eq=False):
 
 
 class WorkingRows(Logical, frozen=True, eq=False):
-    """Within a `Recursive`'s step: the rows of its last round."""
+    """The working table in the step of a `Recursive`: the rows of the previous round."""
 
     number: int
 
@@ -348,10 +348,10 @@ def set_operation(
 
 
 def is_volatile_plan(plan: Logical) -> bool:
-    """Whether running it twice may give other rows, from the same tables."""
+    """Whether running the plan twice on the same data may give different rows."""
     if isinstance(plan, Shared):
         return False
-    if isinstance(plan, ClaimRows):  # others take and free their locks meanwhile
+    if isinstance(plan, ClaimRows):  # other transactions take and release locks meanwhile
         return True
     own = [getattr(plan, field) for field in plan.__struct_fields__]
     return any(map(_holds_volatile, own)) or any(map(is_volatile_plan, plan.inputs()))

@@ -36,8 +36,8 @@ class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
 
 
 class Bounds(msgspec.Struct, frozen=True):
-    """Which part of an index: the first columns equal to `equal` (`in_list` gives several values for the last of
-    them), and a range of the column after them."""
+    """The part of an index to read: its first columns equal `equal`, the next may take the values of `in_list`, and the
+    column after those may have a range."""
 
     equal: tuple[Expr, ...] = ()
     in_list: tuple[Expr, ...] | None = None
@@ -46,7 +46,7 @@ class Bounds(msgspec.Struct, frozen=True):
     high: Expr | None = None
     high_inclusive: bool = True
     spread: bool = False
-    """Whether `in_list` is one array, whose elements are meant."""
+    """Whether `in_list` holds one array whose elements are the values."""
 
     @property
     def prefix_count(self) -> int:
@@ -76,23 +76,23 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     filters: tuple[Expr, ...] = ()
     columns: tuple[Col, ...] = ()
     used: frozenset[int] | None = None
-    """Ids of the columns that anybody reads; None: all."""
+    """The ids of the columns that the plan reads, or None for all."""
     point: bool = False
-    """All columns of a unique index are given: gets, not scans."""
+    """Whether all columns of a unique index are given, so that point reads replace a scan."""
     covering: bool = True
     reverse: bool = False
     limit: tuple[Expr, ...] = ()
-    """At most their sum of rows that pass is wanted; (): all."""
+    """The sum of these expressions limits the rows needed after filtering. Empty means no limit."""
     lock: Lock = Lock.NONE
     wait_policy: str = ""
     search: Search | None = None
-    """Of a scan of the whole table: where to find the rows that may pass, instead."""
+    """An inverted-index search that finds the candidate rows in place of a full scan."""
     wants_constants: bool = False
     """Another index may be better if lifted literals are constants."""
 
 
 class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
-    """Rows of a family's members; with a `pruning.Pruning`, of those that it names."""
+    """The rows of the tables of a hierarchy, one after the other. `pruning`, if set, selects the tables to read."""
 
     table: TableDesc
     members: tuple[Physical, ...]
@@ -108,7 +108,7 @@ class VirtualRows(Physical, frozen=True, eq=False, kw_only=True):
 
     table: VirtualTable
     asked: Expr | None = None
-    """The name or oid of the only object that the rows are about; None: they are a list."""
+    """The name or OID of the only object that the query asks about, or None if it reads the whole list."""
     by_oid: bool = False
 
 
@@ -128,7 +128,7 @@ class ConstantRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class FilterRows(Physical, frozen=True, eq=False, kw_only=True):
-    """Rows that pass."""
+    """The rows that satisfy all conditions."""
 
     input: Physical
     conditions: tuple[Expr, ...]
@@ -156,7 +156,7 @@ class HashJoin(Physical, frozen=True, eq=False, kw_only=True):
     left_keys: tuple[Expr, ...]
     right_keys: tuple[Expr, ...]
     conditions: tuple[Expr, ...]
-    """Besides the equalities; part of the join condition."""
+    """The join conditions other than the key equalities."""
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.left, self.right)
@@ -176,7 +176,7 @@ class LookupJoin(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class LoopJoin(Physical, frozen=True, eq=False, kw_only=True):
-    """Every left row with every right row."""
+    """A nested-loop join, which pairs every left row with every right row."""
 
     kind: JoinKind
     left: Physical
@@ -200,7 +200,7 @@ class HashAggregate(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class WindowRows(Physical, frozen=True, eq=False, kw_only=True):
-    """Rows that come by partition and in order, each with the values of window functions behind its slots."""
+    """Window functions over input that is sorted by partition and order. Their values are appended to each row."""
 
     input: Physical
     calls: tuple[WindowCall, ...]
@@ -210,7 +210,7 @@ class WindowRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class SortRows(Physical, frozen=True, eq=False, kw_only=True):
-    """Stable sort; with `limit` only the first rows, their sum in number, are wanted."""
+    """A stable sort. If `limit` is not empty, its sum is the number of rows needed."""
 
     input: Physical
     items: tuple[SortItem, ...]
@@ -255,7 +255,7 @@ class SetOperation(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class HashedSubPlan(msgspec.Struct, frozen=True, eq=False):
-    """A subplan without the equalities that tie it to the outer row; see `decorrelate`."""
+    """A subplan without its correlated equalities; see `decorrelate`."""
 
     subplan: Physical
     inner: tuple[Expr, ...]
@@ -272,9 +272,9 @@ class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
     kind: ApplyKind
     outer: tuple[tuple[Col, int], ...]
     again: bool = False
-    """It is volatile: run for each row, also of the same outer values."""
+    """Whether the subplan is volatile, and so runs for each row even if the outer values repeat."""
     first: int | None = None
-    """The parameter that gets its value before the input runs."""
+    """The parameter that receives the value of an init plan, which runs before the input."""
     keyed: HashedSubPlan | None = None
     may_fail: bool = False
 
@@ -283,7 +283,7 @@ class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class ClaimedRows(Physical, frozen=True, eq=False, kw_only=True):
-    """See `logical.ClaimRows`; `limit`: at most their sum of rows is wanted."""
+    """See `logical.ClaimRows`. If `limit` is not empty, its sum is the number of rows needed."""
 
     input: Physical
     targets: tuple[LockTarget, ...]
@@ -294,7 +294,7 @@ class ClaimedRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class RecursiveRows(Physical, frozen=True, eq=False, kw_only=True):
-    """Rows of rounds; see `logical.Recursive`."""
+    """A recursive union; see `logical.Recursive`."""
 
     base: Physical
     step: Physical
@@ -307,7 +307,7 @@ class RecursiveRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class WorkingTable(Physical, frozen=True, eq=False, kw_only=True):
-    """The last round's rows."""
+    """The rows of the previous round of a recursive union."""
 
     number: int
 
@@ -333,7 +333,7 @@ class OutputColumn(msgspec.Struct, frozen=True):
 
 
 POLICY_CHECK: Final = "\0"
-"""With an event, the name among `checks` of what policies ask of a new row. It raises its own error."""
+"""This prefix and an event name a policy's WITH CHECK condition among `checks`. It raises its own error."""
 
 
 class ConflictClause(msgspec.Struct, frozen=True):
@@ -348,39 +348,39 @@ class ConflictClause(msgspec.Struct, frozen=True):
 
 
 PARTITION_CHECK: Final = ""
-"""Among the checks of a partition: the name of that of its bounds."""
+"""This is the name of the partition constraint among the checks of a partition."""
 
 
 class InheritancePlan(msgspec.Struct, frozen=True, eq=False):
-    """Of a change whose table is a stand-in for this one. `condition`: its own bounds, if it is a partition."""
+    """The hierarchy below `table` that a DML statement writes. `condition` is the table's own partition constraint."""
 
     table: TableDesc
     levels: dict[int, PartitionLevel]
     condition: Expr
     members: dict[int, InsertPlan]
-    """What writing to each needs; they have no source."""
+    """The plan for writing to each child table. These plans have no source."""
 
 
 class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
-    """INSERT: the source's rows are complete stored rows. `layout` is the table's columns' (slot = position)."""
+    """INSERT. The source yields complete stored rows. `layout` maps the table's columns to their positions."""
 
     table: TableDesc
     source: Physical
     layout: dict[int, int]
     checks: tuple[tuple[str, Expr], ...] = ()
     generated: tuple[tuple[int, Expr], ...] = ()
-    """What the generated columns hold, by position."""
+    """The expressions of the generated columns, by position."""
     conflict: ConflictClause | None = None
     views: tuple[tuple[str, Expr], ...] = ()
     """The conditions of views WITH CHECK OPTION, over the stored row."""
     returning: tuple[Expr, ...] | None = None
     family: InheritancePlan | None = None
     from_family: tuple[Expr, ...] = ()
-    """Of a member: its new row, over the stand-in's."""
+    """For a child table: the expressions that convert a row of the hierarchy to a row of the child."""
 
 
 class MergeAction(msgspec.Struct, frozen=True):
-    """A WHEN of MERGE, over the whole input row. `event` "" does nothing; `values` are by position."""
+    """A WHEN clause of MERGE, over the whole input row. An empty `event` is DO NOTHING. `values` are by position."""
 
     event: str
     conditions: tuple[Expr, ...] = ()
@@ -395,7 +395,7 @@ class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     layout: dict[int, int]
     assignments: tuple[tuple[int, Expr], ...]
     actions: tuple[MergeAction, ...] = ()
-    """Of a MERGE, instead of assignments: the stored row is all NULL where none matches."""
+    """The actions of a MERGE, which replace `assignments`. The stored row is all NULL where no row matches."""
     views: tuple[tuple[str, Expr], ...] = ()
     checks: tuple[tuple[str, Expr], ...] = ()
     generated: tuple[tuple[int, Expr], ...] = ()
@@ -421,25 +421,25 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
 
     root: Root
     output: tuple[OutputColumn, ...] | None
-    """None: no rows are returned."""
+    """The result columns, or None if no rows are returned."""
     slots: tuple[int, ...] = ()
     """Where the output columns are in the root's rows."""
     param_types: tuple[Any, ...] = ()
     outer_count: int = 0
     kind: str = "SELECT"
     locks: bool = False
-    """Has FOR UPDATE: not read-only."""
+    """Whether the statement locks rows, and so is not read-only."""
     as_of: Any = None
     calls: bool = False
-    """See `Statement.calls`; its data changes go row by row."""
+    """See `BindContext.calls`. If it is set, DML runs row by row."""
     may_write: bool = False
     has_effects: bool = False
     relations: tuple[int, ...] = ()
     procedure: Any = None
-    """Of a CALL, whose root gives the arguments (`calls.RoutineCall`)."""
+    """The procedure of a CALL (`calls.RoutineCall`). The root computes its arguments."""
     changes_read: int = 0
     """How many of the first `changes` the statement itself reads."""
     wants_constants: bool = False
-    """It may be better if lifted literals are constants: of an index's condition, or its expression."""
+    """Whether the plan may improve if lifted literals are constants that match an index's predicate or expression."""
     changes: tuple[tuple[int, Any], ...] = ()
-    """Data changes of its WITH, in the order they run: (number of the rows they return, root)."""
+    """The data-modifying CTEs in the order they run, each as (the number that identifies its result, its root)."""

@@ -12,12 +12,12 @@ from typing import Final
 
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.sql import types
-from txndb.sql.commands.copy.rows import ReadRows
+from txndb.sql.commands.copy.rows import RowBuffer
 from txndb.sql.executor.codegen import Row
 
 SIGNATURE: Final = b"PGCOPY\n\xff\r\n\0"
 HEADER: Final = SIGNATURE + bytes(8)
-"""No flags, and no extension."""
+"""The header has no flags and no extension area."""
 TRAILER: Final = b"\xff\xff"
 FIELD_BYTES_MAX: Final = 1 << 30
 _NULL: Final = b"\xff\xff\xff\xff"
@@ -30,7 +30,7 @@ _CRITICAL: Final = 0xFFFF0000
 def row_writer(
     column_types: Sequence[types.SqlType], env: types.EvalContext
 ) -> Callable[[Sequence[Row]], list[bytes]]:
-    """A function that gives the bytes of each row."""
+    """Return a function that encodes rows in the binary format."""
     encoders = [types.binary_encoder(t, env) for t in column_types]
     count = _COUNT.pack(len(encoders))
 
@@ -47,16 +47,16 @@ def row_writer(
     return lambda rows: [write(row) for row in rows]
 
 
-class _Unfinished(Exception):
-    """More data must come first."""
+class _NeedMoreData(Exception):
+    """The input is incomplete, and more data must arrive first."""
 
 
-def _wrong(message: str) -> SqlError:
+def _format_error(message: str) -> SqlError:
     return sql_error("22P04", message)
 
 
 class BinaryReader:
-    """Pieces of data to rows for the columns of one COPY."""
+    """An incremental decoder of the binary data of one COPY."""
 
     def __init__(
         self, names: Sequence[str], column_types: Sequence[types.SqlType], env: types.EvalContext
@@ -67,13 +67,13 @@ class BinaryReader:
         self._started = False
         self._ended = False
         self._column = ""
-        """The one that is being read."""
+        """The name of the column being read."""
 
-    def feed(self, piece: bytes, batch: ReadRows, *, last: bool = False) -> None:
+    def feed(self, piece: bytes, batch: RowBuffer, *, last: bool = False) -> None:
         """Add the rows that a piece completes to the batch. An error comes after the rows before it were added."""
         if self._ended:
             if piece:
-                raise self._placed(_wrong("received copy data after EOF marker"), batch)
+                raise self._add_context(_format_error("received copy data after EOF marker"), batch)
             return
         self._data += piece
         at = 0
@@ -86,39 +86,39 @@ class BinaryReader:
                 if row is not None:
                     batch.rows.append(row)
                     batch.records.append("")
-        except _Unfinished:
+        except _NeedMoreData:
             if last and not self._started:
-                raise _wrong("COPY file signature not recognized") from None
+                raise _format_error("COPY file signature not recognized") from None
             if last and at < len(self._data):
-                raise self._placed(_wrong("unexpected EOF in COPY data"), batch) from None
+                raise self._add_context(_format_error("unexpected EOF in COPY data"), batch) from None
         self._data = self._data[at:]
         if self._ended and self._data:
-            raise self._placed(_wrong("received copy data after EOF marker"), batch)
+            raise self._add_context(_format_error("received copy data after EOF marker"), batch)
 
-    def _placed(self, error: TxndbError, batch: ReadRows) -> TxndbError:
+    def _add_context(self, error: TxndbError, batch: RowBuffer) -> TxndbError:
         if isinstance(error, SqlError):
-            error.context = batch.place_next("") + (f", column {self._column}" if self._column else "")
+            error.context = batch.context_of_next("") + (f", column {self._column}" if self._column else "")
         return error
 
     def _take(self, at: int, count: int) -> tuple[bytes, int]:
         end = at + count
         if end > len(self._data):
-            raise _Unfinished
+            raise _NeedMoreData
         return self._data[at:end], end
 
     def _header(self) -> int:
         found, at = self._take(0, len(SIGNATURE))
         if found != SIGNATURE:
-            raise _wrong("COPY file signature not recognized")
+            raise _format_error("COPY file signature not recognized")
         flags, extension = _FLAGS.unpack(self._take(at, _FLAGS.size)[0])
         if flags & _CRITICAL:
-            raise _wrong("unrecognized critical flags in COPY file header")
+            raise _format_error("unrecognized critical flags in COPY file header")
         if extension < 0:
-            raise _wrong("invalid COPY file header (missing length)")
+            raise _format_error("invalid COPY file header (missing length)")
         return self._take(at + _FLAGS.size, extension)[1]
 
-    def _row(self, at: int, batch: ReadRows) -> tuple[Row | None, int]:
-        """The row at a place, None for the end of the data, and the place behind it."""
+    def _row(self, at: int, batch: RowBuffer) -> tuple[Row | None, int]:
+        """Return the row at offset `at`, or None for the trailer, and the offset after it."""
         self._column = ""
         raw, at = self._take(at, _COUNT.size)
         (count,) = _COUNT.unpack(raw)
@@ -126,14 +126,16 @@ class BinaryReader:
             self._ended = True
             return None, at
         if count != len(self._names):
-            raise self._placed(_wrong(f"row field count is {count}, expected {len(self._names)}"), batch)
+            raise self._add_context(
+                _format_error(f"row field count is {count}, expected {len(self._names)}"), batch
+            )
         fields: list[bytes | None] = []
         for name in self._names:
             self._column = name
             raw, at = self._take(at, _LENGTH.size)
             (size,) = _LENGTH.unpack(raw)
             if size < -1 or size > FIELD_BYTES_MAX:
-                raise self._placed(_wrong("invalid field size"), batch)
+                raise self._add_context(_format_error("invalid field size"), batch)
             data, at = (None, at) if size == -1 else self._take(at, size)
             fields.append(data)
         values = []
@@ -142,6 +144,6 @@ class BinaryReader:
             try:
                 values.append(None if data is None else decode(data))
             except TxndbError as error:
-                raise self._placed(error, batch) from None
+                raise self._add_context(error, batch) from None
         self._column = ""
         return tuple(values), at

@@ -1,7 +1,7 @@
-"""Input functions for whole columns: texts of the usual form are converted at once, all others one by one.
+"""Input functions for whole columns: texts of the usual form are converted in bulk, all others one by one.
 
-Each `_…` function gives the values of texts that all have the form it knows, the same as the type's input function
-would, or None.
+Each bulk parser returns the same values as the type's input function, or None unless all the texts have the form that
+it knows.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ ColumnParser = Callable[[Column, types.EvalContext], Sequence[Any]]
 
 
 def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
-    """What `parse`, the input function of a type, gives for a whole column."""
+    """Return a function that converts a whole column as `parse`, the type's input function, would."""
     if column_type.oid in (25, 1043) and column_type.typmod < 0:
         return lambda column, env: column
     bulk = _BULK.get(column_type.oid) if column_type.typmod < 0 else None
@@ -45,7 +45,7 @@ def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
 
 
 def _integers(digits_max: int) -> Callable[[list[str]], list[Any] | None]:
-    """The values of texts that are all digits, and few enough to be in range; None for others."""
+    """Return a bulk parser for texts of at most `digits_max` digits, which are always in range."""
 
     def parse(texts: list[str]) -> list[Any] | None:
         digits = "".join(texts)
@@ -53,7 +53,7 @@ def _integers(digits_max: int) -> Callable[[list[str]], list[Any] | None]:
             return None
         try:
             return list(map(int, texts))
-        except ValueError:  # an empty one
+        except ValueError:  # an empty text
             return None
 
     return parse
@@ -70,7 +70,7 @@ def _floats(texts: list[str]) -> list[Any] | None:
 
 
 def _strings(length: int, *, padded: bool) -> Callable[[list[str]], list[Any] | None]:
-    """CHAR(n) and VARCHAR(n) of texts that fit; None for others."""
+    """Return a bulk parser for CHAR(n) and VARCHAR(n) texts that fit the length."""
 
     def parse(texts: list[str]) -> list[Any] | None:
         if max(map(len, texts), default=0) > length:
@@ -81,7 +81,7 @@ def _strings(length: int, *, padded: bool) -> Callable[[list[str]], list[Any] | 
 
 
 def _numerics(precision: int, scale: int) -> Callable[[list[str]], list[Any] | None]:
-    """The values of texts with as many places as the type has, and no more digits; None for others."""
+    """Return a bulk parser for NUMERIC texts that have exactly the type's scale and fit its precision."""
     if not 0 <= scale < precision:
         return lambda texts: None
     places = rf"\.[0-9]{{{scale}}}" if scale else ""
@@ -97,7 +97,7 @@ def _numerics(precision: int, scale: int) -> Callable[[list[str]], list[Any] | N
 
 
 def _all_match(lines: re.Pattern[str], texts: list[str]) -> bool:
-    """Whether each text is a line that the pattern of lines has."""
+    """Whether every text matches one line of `lines`, a pattern of repeated lines."""
     joined = "\n".join([*texts, ""])
     return lines.fullmatch(joined) is not None and joined.count("\n") == len(texts)
 
@@ -146,4 +146,4 @@ _BULK: Final = {
     1114: _timestamps(_STAMPS, datetime(2000, 1, 1)),
     1184: _timestamps(_STAMPS_WITH_OFFSET, datetime(2000, 1, 1, tzinfo=UTC)),
 }
-"""By type without a modifier."""
+"""The bulk parsers of types without a modifier, by OID."""

@@ -1,7 +1,7 @@
-"""Records to fields: a str each, or None for NULL.
+"""Splitting of COPY records into fields. A field is a str, or None for NULL.
 
-`columns` takes many records at once and gives a column for each field; it is None where a record has another number of
-fields than the others should. `fields` takes one record and raises what is wrong with it.
+`columns` splits many records at once and returns one column per field, or None if any record has the wrong number of
+fields. `fields` splits one record, and raises an error if it is malformed.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ _ESCAPES: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\
 _ESCAPE: Final = re.compile(rb"\\(x[0-9A-Fa-f]{1,2}|[0-7]{1,3}|.|\Z)", re.DOTALL)
 
 
-class Fields(Protocol):
-    """Either format's."""
+class FieldSplitter(Protocol):
+    """The interface of the field splitters for the text and CSV formats."""
 
     def columns(self, records: list[str], width: int) -> list[Column] | None:
         """The fields of many records, by column."""
 
     def fields(self, record: str) -> list[Field]:
-        """The fields of one."""
+        """The fields of one record."""
 
     def names(self, record: str) -> list[Field]:
-        """The fields of a header, which the FORCE options do not concern."""
+        """The fields of a header line, to which the FORCE options do not apply."""
 
 
 def _by_column(rows: Sequence[Sequence[Any]], width: int) -> list[Sequence[Any]] | None:
@@ -42,7 +42,7 @@ def _by_column(rows: Sequence[Sequence[Any]], width: int) -> list[Sequence[Any]]
 
 
 def _with_null(column: Column, null: str) -> Column:
-    """A column of texts as they stand in the data, with None for the NULL string."""
+    """Replace the NULL string by None in a column of raw fields."""
     return [None if field == null else field for field in column] if null in column else column
 
 
@@ -134,20 +134,20 @@ class CsvFields:
             plain = _by_column([record.split(self._delimiter) for record in records], width)
             columns = plain and [_with_null(column, self._null) for column in plain]
         if columns and (True in self._force_not_null or True in self._force_null):
-            return [self._forced(column, at) for at, column in enumerate(columns)]
+            return [self._apply_force(column, at) for at, column in enumerate(columns)]
         return columns
 
     def fields(self, record: str) -> list[Field]:
         """The fields of one record."""
-        found = self._quoted(record)
+        found = self._split_quoted(record)
         forced = len(self._force_null)
-        return [self._forced((f,), at)[0] if at < forced else f for at, f in enumerate(found)]
+        return [self._apply_force((f,), at)[0] if at < forced else f for at, f in enumerate(found)]
 
     def names(self, record: str) -> list[Field]:
-        """The fields of a header, which the FORCE options do not concern."""
-        return self._quoted(record)
+        """The fields of a header line, to which the FORCE options do not apply."""
+        return self._split_quoted(record)
 
-    def _forced(self, column: Column, at: int) -> Column:
+    def _apply_force(self, column: Column, at: int) -> Column:
         """A column under FORCE_NOT_NULL (the NULL string stays text) and FORCE_NULL (it is NULL in quotes too)."""
         null = self._null
         no_null, unquoted = self._force_not_null[at], self._force_null[at]
@@ -159,30 +159,30 @@ class CsvFields:
         ]
 
     def _rows(self, records: list[str]) -> list[list[Field]]:
-        """The fields of records with quotes in them. Python's reader has the same answer where fields are quoted as a
-        whole and hold no quote; it does not tell a quoted NULL string from one without quotes."""
+        """Split records that contain quotes. Python's csv reader is right for fields that are quoted as a whole and
+        contain no quote, but it cannot distinguish a quoted NULL string from an unquoted one."""
         quote, null = self._quote, self._null
         read: list[list[str]] = []
         if quote == self._escape and records[-1].count(quote) % 2 == 0:
             with suppress(csv.Error):  # a field may be too long for it
                 read = list(csv.reader(records, delimiter=self._delimiter, quotechar=quote))
         if len(read) != len(records):
-            return [self._quoted(record) for record in records]
+            return [self._split_quoted(record) for record in records]
         doubled, quoted_null = quote * 2, quote + null + quote
         return [
-            self._quoted(record)
+            self._split_quoted(record)
             if doubled in record or quoted_null in record or quote in "".join(row) or not row
             else [None if field == null else field for field in row]
             for record, row in zip(records, read, strict=True)
         ]
 
-    def _quoted(self, record: str) -> list[Field]:
+    def _split_quoted(self, record: str) -> list[Field]:
         """The fields of a record with quotes in it."""
-        return self._doubled(record) if self._quote == self._escape else self._escaped(record)
+        return self._split_doubled(record) if self._quote == self._escape else self._split_escaped(record)
 
-    def _doubled(self, record: str) -> list[Field]:
-        """Where a quote is written as two of them: every other part between quotes is quoted, and an empty one that
-        is not stands for a quote."""
+    def _split_doubled(self, record: str) -> list[Field]:
+        """Split a record in which a quote is escaped by doubling it. Every second part between quotes is quoted, and an
+        empty unquoted part stands for a quote."""
         null, quote, delimiter = self._null, self._quote, self._delimiter
         parts = record.split(quote)
         last = len(parts) - 1
@@ -209,8 +209,8 @@ class CsvFields:
         found.append(None if not quoted and field == null else field)
         return found
 
-    def _escaped(self, record: str) -> list[Field]:
-        """Where quotes have an escape character of their own."""
+    def _split_escaped(self, record: str) -> list[Field]:
+        """Split a record whose escape character differs from its quote character."""
         null, escape = self._null, self._escape
         found: list[Field] = []
         field = ""

@@ -1,4 +1,4 @@
-"""How the data of one COPY is laid out: its options with their defaults, checked against the columns."""
+"""The format of the data of one COPY: its options with their defaults, checked against the columns."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from txndb.sql.types.encodings import UTF8, Encoding, find_encoding
 
 
 class Layout(msgspec.Struct, frozen=True):
-    """Delimiter, quote and escape are single ASCII characters. The flags are of the columns copied, in their order."""
+    """COPY's format. Delimiter, quote and escape are single ASCII characters. There is a flag per copied column."""
 
     csv: bool
     delimiter: str
@@ -29,7 +29,8 @@ class Layout(msgspec.Struct, frozen=True):
 
 
 def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], table: Sequence[str]) -> Layout:
-    """The layout of a statement. `columns` are those copied, `table` all that its table has."""
+    """Return the format of a statement. `columns` are the copied columns, and `table` lists all columns of the
+    table."""
     options = node.options
     csv = options.format == "csv"
     encoding = find_encoding(options.encoding if options.encoding is not None else client_encoding)

@@ -1,11 +1,11 @@
-"""Characters as they arrive to records: the lines of COPY data, without their ends.
+"""Incremental splitting of COPY data into records, which are its lines without their line ends.
 
-A file's first line end decides how all its lines end: LF, CR or CRLF. Another one outside of escapes and quotes is an
-error, as is anything after the end marker on its line. Whole pieces are split at once; only one with something special
-is looked at line by line, and nothing is looked at again when more of a long record arrives.
+A file's first line end decides how all its lines end: LF, CR or CRLF. A different one outside of escapes and quotes is
+an error, as is anything after the end marker on its line. A piece of input is split as a whole, and is examined line by
+line only if it has special characters. Nothing is scanned again when more of a long record arrives.
 
-Both splitters give the records that a piece completes. `error` is what comes after them, `ended` that the end marker
-did; either way nothing more is to be fed.
+Both splitters return the records that a piece completes. `error` is an error that follows those records, and `ended`
+says that the end marker followed them. In both cases no more input may be fed.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from txndb.sql.commands.copy.layout import Layout
 
 LINE_END: Final = re.compile(r"\r\n|\r|\n")
 _EVENT: Final = re.compile(r"\\.|\r\n|\r|\n", re.DOTALL)
-"""What may end a line of the text format, or hide its end."""
+"""This matches a line end of the text format, or an escape, which may hide one."""
 _END_STYLE: Final = "end-of-copy marker does not match previous newline style"
 
 
-class Splitter(Protocol):
-    """Either of the two."""
+class RecordSplitter(Protocol):
+    """The interface of the record splitters for the text and CSV formats."""
 
     line_end: str
     ended: bool
     error: SqlError | None
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
-        """The records completed by more text; with `last` also one without a line end. `broken`: what comes next
-        cannot be read, and an error before it in the open record is found first."""
+        """Return the records that `text` completes; with `last`, also a final one without a line end. `broken` says
+        that the following input cannot be decoded, so an earlier error in the open record must be found first."""
 
     def unfinished(self) -> str:
-        """What has been read of the record that is not complete, or in which the error was found."""
+        """Return the text read so far of the record that is incomplete or has the error."""
 
 
-def _stray(char: str, csv: bool) -> SqlError:
+def _bare_line_end_error(char: str, csv: bool) -> SqlError:
     name, letter = ("carriage return", "r") if char == "\r" else ("newline", "n")
     if csv:
         hint = f"Use quoted CSV field to represent {name}."
@@ -45,8 +45,8 @@ def _stray(char: str, csv: bool) -> SqlError:
     return sql_error("22P04", f"literal {name} found in data", hint=f'Use "\\{letter}" to represent {name}.')
 
 
-def _has_stray(text: str, end: str, ends: int) -> bool:
-    """Whether a text with so many line ends has other characters of line ends."""
+def _has_other_line_end(text: str, end: str, ends: int) -> bool:
+    """Whether a text with `ends` line ends of the style `end` contains any other CR or LF."""
     if end == "\r\n":
         return text.count("\r") != ends or text.count("\n") != ends
     return ("\n" if end == "\r" else "\r") in text
@@ -69,11 +69,10 @@ class TextSplitter:
         self._open: list[str] = []
         """The pieces of the record that is not complete."""
         self._special = False
-        """There may be an end marker or another line end in them."""
+        """Whether those pieces may contain an end marker or a line end of another style."""
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
-        """The records completed by more text; with `last` also one without a line end. `broken`: what comes next
-        cannot be read, and an error before it in the open record is found first."""
+        """See `RecordSplitter.feed`."""
         text, self._held = self._held + text, ""
         if not last and not broken:
             whole = _whole_escapes(text)
@@ -85,24 +84,24 @@ class TextSplitter:
         special = (
             "\\." in text
             or (escaped and self.line_end == "\r\n")
-            or (bool(self.line_end) and _has_stray(text, self.line_end, len(lines) - 1))
+            or (bool(self.line_end) and _has_other_line_end(text, self.line_end, len(lines) - 1))
         )
         self._special = special or self._special
-        records = self._joined(lines, escaped)
+        records = self._join_lines(lines, escaped)
         if self._special and records:
-            records = self._checked(records)
+            records = self._valid_prefix(records)
             self._special = special
         if (last or broken) and self.error is None and not self.ended:
-            rest = self._checked(["".join(self._open)], closed=False)
+            rest = self._valid_prefix(["".join(self._open)], closed=False)
             records += rest if last else []
         return records
 
     def unfinished(self) -> str:
-        """What has been read of the record that is not complete, or in which the error was found."""
+        """See `RecordSplitter.unfinished`."""
         return "".join(self._open)
 
-    def _joined(self, lines: list[str], escaped: bool) -> list[str]:
-        """Complete records; what follows the last one stays open."""
+    def _join_lines(self, lines: list[str], escaped: bool) -> list[str]:
+        """Return the complete records. The text after the last one starts the open record."""
         rest = lines.pop()
         if escaped:
             records = []
@@ -122,7 +121,7 @@ class TextSplitter:
             self._open.append(rest)
         return records
 
-    def _checked(self, records: list[str], closed: bool = True) -> list[str]:
+    def _valid_prefix(self, records: list[str], closed: bool = True) -> list[str]:
         """The records before the end marker or an error."""
         for at, record in enumerate(records):
             if "\\." not in record and "\r" not in record and "\n" not in record:
@@ -135,20 +134,20 @@ class TextSplitter:
                     self._open = [before]
                     return records[:at] + ([before] if before and self.error is None else [])
                 if event[0][0] != "\\":
-                    self.error = _stray(event[0][0], csv=False)
+                    self.error = _bare_line_end_error(event[0][0], csv=False)
                     self._open = [before]
                     return records[:at]
         return records if closed or records[0] else []
 
     def _marker_error(self, rest: str, closed: bool) -> SqlError | None:
-        """What is wrong with an end marker, by the rest of its line."""
+        """Return the error, if any, for an end marker that `rest` follows on its line."""
         if rest[:1] == "\n" or _other_style(rest, self.line_end):
             return sql_error("22P04", _END_STYLE)
         return sql_error("22P04", "end-of-copy marker corrupt") if rest or not closed else None
 
 
 def _whole_escapes(text: str) -> int:
-    """Up to where a piece holds whole escapes and line ends."""
+    """Return the length of the longest prefix that does not end inside an escape or a CRLF."""
     end = len(text) - text.endswith("\r")
     backslashes = end - len(text[:end].rstrip("\\"))
     return end - backslashes % 2
@@ -170,40 +169,39 @@ class CsvSplitter:
         self._held = ""
         self._open: list[str] = []
         self._state = 0
-        """After what has been read: 0 outside of quotes, 1 within, 2 within and after an escape character."""
+        """The quoting state: 0 outside of quotes, 1 inside, 2 inside and after an escape character."""
         self._special = False
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
-        """The records completed by more text; with `last` also one without a line end. `broken`: what comes next
-        cannot be read, and an error before it in the open record is found first."""
+        """See `RecordSplitter.feed`."""
         text, self._held = self._held + text, ""
         if not last and not broken and text.endswith("\r"):
             text, self._held = text[:-1], "\r"
         records: list[str] = []
         if not self.line_end:
-            text = self._first(text, records)
+            text = self._split_first(text, records)
         if self.line_end:
-            self._rest(text, records)
+            self._split_rest(text, records)
         if (last or broken) and self._open and self.error is None and not self.ended:
             record = "".join(self._open)
-            # an open quote is the error of whoever takes the record apart, and `\.` without a line end is data
-            rest = [record] if record == "\\." else self._checked([record])
+            # the field splitter reports an unclosed quote, and `\.` without a line end is data
+            rest = [record] if record == "\\." else self._valid_prefix([record])
             records += rest if last else []
         return records
 
     def unfinished(self) -> str:
-        """What has been read of the record that is not complete, or in which the error was found."""
+        """See `RecordSplitter.unfinished`."""
         return "".join(self._open)
 
-    def _first(self, text: str, records: list[str]) -> str:
-        """Find the end of the first record, which decides how lines end; the text after it."""
+    def _split_first(self, text: str, records: list[str]) -> str:
+        """Find the end of the first record, which decides how lines end. Return the text after it."""
         at = 0
         for found in LINE_END.finditer(text):
             self._read(text[at : found.start()])
             at = found.end()
             if not self._state:
                 self.line_end = found[0]
-                records += self._checked(["".join(self._open)])
+                records += self._valid_prefix(["".join(self._open)])
                 self._open.clear()
                 return text[at:]
             self._open.append(found[0])
@@ -211,11 +209,11 @@ class CsvSplitter:
         self._read(text[at:])
         return ""
 
-    def _rest(self, text: str, records: list[str]) -> None:
+    def _split_rest(self, text: str, records: list[str]) -> None:
         if self.ended or self.error is not None:
             return
         lines = text.split(self.line_end)
-        special = _has_stray(text, self.line_end, len(lines) - 1)
+        special = _has_other_line_end(text, self.line_end, len(lines) - 1)
         self._special = special or self._special
         rest = lines.pop()
         if self._state or self._quote in text:
@@ -235,12 +233,12 @@ class CsvSplitter:
                 self._open.clear()
         self._read(rest)
         if complete and (self._special or "\\." in complete):
-            complete = self._checked(complete)
+            complete = self._valid_prefix(complete)
             self._special = special
         records += complete
 
     def _read(self, text: str) -> None:
-        """Take text without line ends that count into the open record, and follow its quotes."""
+        """Append text that ends no record to the open record, and update the quoting state."""
         if not text:
             return
         self._open.append(text)
@@ -269,7 +267,7 @@ class CsvSplitter:
                 break
         self._state = state
 
-    def _checked(self, records: list[str]) -> list[str]:
+    def _valid_prefix(self, records: list[str]) -> list[str]:
         """The records before the end marker or an error."""
         for at, record in enumerate(records):
             if record == "\\.":
@@ -284,14 +282,14 @@ class CsvSplitter:
                     if part["open"]:
                         break
                     if part["stray"]:
-                        self.error = _stray(part[0], csv=True)
+                        self.error = _bare_line_end_error(part[0], csv=True)
                         self._open = [record[: part.start()]]
                         return records[:at]
         return records
 
 
 def within_quotes(layout: Layout) -> re.Pattern[str]:
-    """What matters within quotes: an escape with what it escapes, or the closing quote."""
+    """Return a pattern for the special sequences inside quotes: an escape sequence, or the closing quote."""
     quote, escape = re.escape(layout.quote), re.escape(layout.escape)
     return re.compile(f"{escape}[{escape}{quote}]?|{quote}")
 

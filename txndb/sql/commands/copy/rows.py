@@ -1,6 +1,6 @@
-"""COPY data to rows of values: a whole column at a time, and one by one where something is wrong.
+"""Conversion of COPY data to rows: a whole column at a time, or row by row to locate an error.
 
-An error tells the line of the file it is about, counted as an editor counts: a line break within a value counts too.
+An error reports its line of the file as an editor would count it: a line break within a value counts too.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from typing import Final
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.sql import types
 from txndb.sql.commands.copy.columns import column_parser
-from txndb.sql.commands.copy.fields import CsvFields, Field, Fields, TextFields
+from txndb.sql.commands.copy.fields import CsvFields, Field, FieldSplitter, TextFields
 from txndb.sql.commands.copy.layout import Layout
-from txndb.sql.commands.copy.records import CsvSplitter, Splitter, TextSplitter
+from txndb.sql.commands.copy.records import CsvSplitter, RecordSplitter, TextSplitter
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import Decoder
 
 SHOWN_BYTES_MAX: Final = 100
 
 
-class ReadRows:
+class RowBuffer:
     """Rows that were read and not written yet, and the records they came from."""
 
     def __init__(self, table: str, *, binary: bool = False) -> None:
@@ -34,7 +34,7 @@ class ReadRows:
         self.line_break = "\n"
 
     def clear(self, count: int) -> None:
-        """Forget the first rows."""
+        """Drop the first `count` rows."""
         self.lines_before = self._line(count - 1)
         del self.rows[:count], self.records[:count]
 
@@ -42,22 +42,26 @@ class ReadRows:
         """The number of the last line of a row's record."""
         return self.lines_before + at + 1 + "".join(self.records[: at + 1]).count(self.line_break)
 
-    def place(self, at: int) -> str:
-        """Where a row stands, as an error's context."""
+    def context_of(self, at: int) -> str:
+        """Return the error context for a row: its table and line."""
         return f"COPY {self.table}, line {self._line(at)}"
 
-    def place_with_text(self, at: int) -> str:
-        """Where a row stands, and its record."""
-        return self.place(at) if self.binary else f"{self.place(at)}: {shown(self.records[at])}"
+    def context_with_text(self, at: int) -> str:
+        """Return the error context for a row, including the text of its record."""
+        return (
+            self.context_of(at)
+            if self.binary
+            else f"{self.context_of(at)}: {quote_for_context(self.records[at])}"
+        )
 
-    def place_next(self, record: str) -> str:
-        """Where the record after those of the batch stands."""
+    def context_of_next(self, record: str) -> str:
+        """Return the error context for the record that follows the batch."""
         line = self._line(len(self.records) - 1) + 1 + record.count(self.line_break)
         return f"COPY {self.table}, line {line}"
 
 
-def shown(text: str) -> str:
-    """A text as an error's context quotes it: its first hundred bytes."""
+def quote_for_context(text: str) -> str:
+    """Quote a text for an error context, truncated to 100 bytes."""
     data = text.encode()
     if len(data) > SHOWN_BYTES_MAX:
         text = data[:SHOWN_BYTES_MAX].decode(errors="ignore") + "..."
@@ -65,7 +69,7 @@ def shown(text: str) -> str:
 
 
 class RowReader:
-    """Pieces of data to rows for the columns of one COPY."""
+    """An incremental decoder of the text or CSV data of one COPY."""
 
     def __init__(
         self,
@@ -78,13 +82,13 @@ class RowReader:
         self._names = columns
         self._env = env
         self._decoder = Decoder(layout.encoding)
-        self._splitter: Splitter = CsvSplitter(layout) if layout.csv else TextSplitter()
-        self._fields: Fields = CsvFields(layout) if layout.csv else TextFields(layout)
+        self._splitter: RecordSplitter = CsvSplitter(layout) if layout.csv else TextSplitter()
+        self._fields: FieldSplitter = CsvFields(layout) if layout.csv else TextFields(layout)
         self._parsers = [types.text_parser(t) for t in column_types]
         self._column_parsers = [column_parser(t, p) for t, p in zip(column_types, self._parsers, strict=True)]
         self._header = bool(layout.header)
 
-    def feed(self, piece: bytes, batch: ReadRows, *, last: bool = False) -> None:
+    def feed(self, piece: bytes, batch: RowBuffer, *, last: bool = False) -> None:
         """Add the rows that a piece completes to the batch. An error comes after the rows before it were added."""
         decoder, splitter = self._decoder, self._splitter
         if splitter.ended:
@@ -101,20 +105,20 @@ class RowReader:
         if records:
             self._take(records, batch)
         if error is not None:
-            error.context = batch.place_next(splitter.unfinished())
+            error.context = batch.context_of_next(splitter.unfinished())
             raise error
 
-    def _take_header(self, record: str, batch: ReadRows) -> None:
+    def _take_header(self, record: str, batch: RowBuffer) -> None:
         if self._layout.header == "match":
             try:
                 self._match(self._fields.names(record))
             except SqlError as error:
-                error.context = f"{batch.place_next(record)}: {shown(record)}"
+                error.context = f"{batch.context_of_next(record)}: {quote_for_context(record)}"
                 raise
         batch.lines_before += 1 + record.count(batch.line_break)
 
     def _match(self, found: list[Field]) -> None:
-        """22P04 unless the header names the columns."""
+        """Raise 22P04 unless the header names the columns."""
         expected = len(self._names)
         if len(found) != expected:
             message = f"wrong number of fields in header line: got {len(found)}, expected {expected}"
@@ -125,9 +129,9 @@ class RowReader:
                 message = f'column name mismatch in header line field {number}: got {got}, expected "{name}"'
                 raise sql_error("22P04", message)
 
-    def _take(self, records: list[str], batch: ReadRows) -> None:
+    def _take(self, records: list[str], batch: RowBuffer) -> None:
         env = self._env
-        with suppress(TxndbError):  # found again below, with its place
+        with suppress(TxndbError):  # the loop below raises it again, with its line
             columns = self._fields.columns(records, len(self._names)) if self._names else None
             if columns is not None:
                 values = [parse(c, env) for parse, c in zip(self._column_parsers, columns, strict=True)]
@@ -139,8 +143,8 @@ class RowReader:
             batch.rows.append(row)
             batch.records.append(record)
 
-    def _row(self, record: str, batch: ReadRows) -> Row:
-        """One row; errors in the order in which PostgreSQL finds them."""
+    def _row(self, record: str, batch: RowBuffer) -> Row:
+        """Convert one record, raising errors in the order in which PostgreSQL finds them."""
         column = ""
         field: Field = None
         try:
@@ -155,10 +159,12 @@ class RowReader:
             if len(found) < len(self._names):
                 raise sql_error("22P04", f'missing data for column "{self._names[len(found)]}"')
         except TxndbError as error:
-            error.context = batch.place_next(record)
+            error.context = batch.context_of_next(record)
             if column:
-                error.context += f", column {column}: {'null input' if field is None else shown(field)}"
+                error.context += (
+                    f", column {column}: {'null input' if field is None else quote_for_context(field)}"
+                )
             else:
-                error.context += f": {shown(record)}"
+                error.context += f": {quote_for_context(record)}"
             raise
         return tuple(row)

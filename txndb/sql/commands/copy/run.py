@@ -1,8 +1,8 @@
 """COPY FROM STDIN and TO STDOUT.
 
 COPY FROM is one INSERT in batches: the lines of each batch are parsed, checked and buffered together, all in one
-transaction (the block's, or one of its own that commits at the end). What it read cannot be asked for again, so a
-lost transaction is 40001 to the client.
+transaction (the block's, or one of its own that commits at the end). The data cannot be requested again, so a
+transaction that needs a retry fails with 40001.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from txndb.sql import types
 from txndb.sql.binder.targets import has_instead, view_as_table
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.commands.copy.binary import HEADER, TRAILER, BinaryReader, row_writer
-from txndb.sql.commands.copy.fresh import FreshTable, fresh_table
+from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.layout import Layout, layout_of
-from txndb.sql.commands.copy.rows import ReadRows, RowReader
+from txndb.sql.commands.copy.rows import RowBuffer, RowReader
 from txndb.sql.commands.copy.writing import header_line, line_writer
 from txndb.sql.ddl.lookup import find_table, maybe_table, schema_id_of
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project
@@ -46,11 +46,11 @@ from txndb.sql.session.timeouts import Bound
 BATCH_ROWS = 1000
 
 PIECE_BYTES_MAX = 16 * 1024
-"""So much is taken apart at once, in a few milliseconds; then the node's other work has a turn."""
+"""This much input is parsed at once, in a few milliseconds, before the node's other tasks get a turn."""
 
 
 async def start_copy(session: Session, node: ast.Copy, block: Block | None) -> Result:
-    """COPY: the result tells the caller to feed or to drain."""
+    """Start a COPY. The result holds the object through which the caller sends or receives the data."""
     if node.direction == "FROM":
         return await _copy_from(session, node, block)
     return await _copy_to(session, node, block)
@@ -100,7 +100,7 @@ async def _copy_from(session: Session, node: ast.Copy, block: Block | None) -> R
             reader = BinaryReader(names, column_types, session.env)
         else:
             reader = RowReader(layout, names, column_types, session.env)
-        batch = ReadRows(table.name, binary=layout.binary)
+        batch = RowBuffer(table.name, binary=layout.binary)
         return Result("COPY", copy=CopyFrom(session, used, own, found, reader, batch, len(names)))
     except BaseException:
         if own:
@@ -119,7 +119,7 @@ def _copied_columns(table: TableDesc, node: ast.Copy) -> tuple[str, ...]:
 
 
 class CopyFrom:
-    """Takes the data."""
+    """A running COPY FROM STDIN, to which the caller writes the data."""
 
     def __init__(
         self,
@@ -128,7 +128,7 @@ class CopyFrom:
         own: bool,
         found: Executable,
         reader: RowReader | BinaryReader,
-        batch: ReadRows,
+        batch: RowBuffer,
         column_count: int,
     ) -> None:
         self.session = session
@@ -146,33 +146,33 @@ class CopyFrom:
         self.stored = _stored_rows(found)
         table = found.operator.codec.table
         self.found = found
-        self.settles_last = (
+        self.checks_at_end = (
             table.id in table.referenced_by
             or bool(table.strategy)
             or table.ancestor_is_referenced
             or found.calls
         )
-        """A row may refer to a later one, and AFTER triggers see them all."""
+        """Whether checks wait for the end of the data: a row may refer to a later one, and AFTER triggers see all."""
         self.count = 0
-        self.fresh: FreshTable | None = None
+        self.loader: BulkLoader | None = None
         assert block.catalog is not None
         self.x = session.context.exec_context(block, block.catalog, ())
 
     def bound(self) -> Bound | None:
-        """How long the next data may take to come, and the error to end with."""
+        """Return how long to wait for the next data, and the error to raise after that."""
         return self.session.guard.running_bound(self.since_s)
 
     async def write(self, chunk: bytes) -> None:
         """Take a chunk; errors end the COPY and fail its transaction."""
-        await self._guarded(self._take(chunk))
+        await self._run_guarded(self._take(chunk))
 
-    async def _guarded(self, work: Awaitable[None]) -> None:
+    async def _run_guarded(self, work: Awaitable[None]) -> None:
         try:
             await self.session.guard.run(work, self.since_s)
         except BaseException:
             self._stop_sending()
             if self.own:
-                await self.block.rollback()  # an interruption came from outside: nobody else would
+                await self.block.rollback()  # after a cancel or timeout, no other code rolls it back
             raise
 
     async def _take(self, chunk: bytes, last: bool = False) -> None:
@@ -182,7 +182,7 @@ class CopyFrom:
                 try:
                     self.reader.feed(chunk[start : start + PIECE_BYTES_MAX], batch, last=last)
                 except TxndbError:
-                    if not self.found.calls:  # a trigger may mend what is wrong
+                    if not self.found.calls:  # a trigger may fix an invalid row
                         await self.found.enter(self.x, self._check)
                     raise
                 while len(batch.rows) >= BATCH_ROWS or (last and batch.rows):
@@ -192,42 +192,42 @@ class CopyFrom:
             raise await self._fail(error) from None
 
     async def _check(self) -> None:
-        """Raise what is wrong with the rows before a wrong one: they come first."""
+        """Check the constraints of the rows before a malformed one, because their errors come first."""
         rows = self.batch.rows
         if rows and (
             bad := await self.insert.constraints.first_violation(await self.x.call(self.stored, rows), self.x)
         ):
-            bad[1].context = self.batch.place_with_text(bad[0])
+            bad[1].context = self.batch.context_with_text(bad[0])
             raise bad[1]
 
     async def _flush(self) -> None:
         batch = self.batch
         given = batch.rows[:BATCH_ROWS]
         if not self.count and len(given) == BATCH_ROWS and not self.found.calls:
-            self.fresh = await fresh_table(self.block, self.insert)
+            self.loader = await bulk_loader_for(self.block, self.insert)
         try:
-            done = await (self.fresh or self.insert).insert(await self.x.call(self.stored, given), self.x)
+            done = await (self.loader or self.insert).insert(await self.x.call(self.stored, given), self.x)
         except SqlError as error:
             if error.row is not None:
                 unique = error.code == "23505"
-                error.context = batch.place(error.row) if unique else batch.place_with_text(error.row)
+                error.context = batch.context_of(error.row) if unique else batch.context_with_text(error.row)
             raise
         self.count += len(given) if done is None else done.count
         batch.clear(len(given))
-        if self.x.changed is not None and not self.settles_last:
+        if self.x.changed is not None and not self.checks_at_end:
             await settle(self.x)
 
     async def finish(self) -> str:
-        """The end of the data: the command tag."""
-        await self._guarded(self._finish())
+        """Handle the end of the data, and return the command tag."""
+        await self._run_guarded(self._finish())
         return f"COPY {self.count}"
 
     async def _finish(self) -> None:
         await self._take(b"", last=True)
         try:
-            if self.fresh is not None:
-                await self.fresh.writer.finish()
-            if self.found.calls and not self.count:  # the statement's triggers fire for no row too
+            if self.loader is not None:
+                await self.loader.writer.finish()
+            if self.found.calls and not self.count:  # statement triggers fire even without rows
                 await self.found.enter(self.x, self._flush)
             await settle(self.x)
         except TxndbError as error:
@@ -238,12 +238,12 @@ class CopyFrom:
             await self.then()
 
     async def abort(self, message: str) -> None:
-        """The client gave up, or took too long."""
+        """Fail the COPY because the client gave up or took too long."""
         raise await self._fail(QueryCanceledError(f"COPY from stdin failed: {message}"))
 
     def _stop_sending(self) -> None:
-        if self.fresh is not None:
-            self.fresh.writer.abandon()
+        if self.loader is not None:
+            self.loader.writer.abandon()
 
     async def _fail(self, error: TxndbError) -> TxndbError:
         self._stop_sending()
@@ -301,7 +301,7 @@ async def _copy_to(session: Session, node: ast.Copy, block: Block | None) -> Res
         raise FeatureNotSupportedError("COPY of a data-changing statement", position=node.pos)
     statement_block = session.transactions.open_copy(read_only=True) if block is None else block
     try:
-        # planned under no text of its own: the syntax alone says what it is
+        # the query has no text of its own, so its syntax tree is the cache key
         _, found = await session.planner.planned(Source(repr(query), node=query), statement_block)
         if found.plan.as_of is not None:
             raise FeatureNotSupportedError("COPY of a query AS OF SYSTEM TIME", position=node.pos)
@@ -318,7 +318,7 @@ async def _copy_to(session: Session, node: ast.Copy, block: Block | None) -> Res
 
 
 class CopyTo:
-    """Gives the data."""
+    """A running COPY TO STDOUT, over which the caller iterates to get the data."""
 
     def __init__(self, session: Session, layout: Layout, block: Block, own: bool, found: Executable) -> None:
         self.session = session

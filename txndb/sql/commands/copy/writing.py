@@ -1,4 +1,4 @@
-"""Rows to the lines of COPY TO, byte for byte as PostgreSQL writes them: a column of many rows at a time."""
+"""Formatting of rows for COPY TO, byte for byte as PostgreSQL writes them, one column of a batch at a time."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import encode
 
 Formatter = Callable[[Any], str]
-"""A value's text."""
+"""A function that converts a value to text."""
 ColumnWriter = Callable[[list[str]], list[str]]
-"""The texts of a column as fields of the data."""
+"""A function that escapes or quotes the texts of a column."""
 
 _LETTERS: Final = {"\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v", "\\": "\\\\"}
 
@@ -39,7 +39,7 @@ def line_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[Se
 
 
 def header_line(layout: Layout, names: Sequence[str]) -> bytes:
-    """The columns' names as a line; FORCE_QUOTE does not concern it."""
+    """Return the line of column names, to which FORCE_QUOTE does not apply."""
     writers = _writers(layout, (False,) * len(names), len(names))
     line = layout.delimiter.join(write([name])[0] for write, name in zip(writers, names, strict=True))
     return encode(line + "\n", layout.encoding)

@@ -1,7 +1,12 @@
 """Constant folding: immutable calls over constants are computed, AND and OR lose their neutral arguments, and a
 long `a = 1 OR a = 2 OR …` becomes `a IN (1, 2, …)`, which is hashed and can use an index.
 
-A call that raises is left as it is: whether its error is due is known only when it is reached (CASE, empty tables).
+A call that raises an error is left unfolded, because it may never be reached (CASE, empty tables).
+
+    SELECT * FROM emp WHERE id = 1 + 2
+
+    Point Get on emp
+      Bounds: id = 3
 """
 
 from __future__ import annotations
@@ -21,7 +26,7 @@ IN_LIST_TERMS_MIN: Final = 32
 
 
 def fold(expr: Expr) -> Expr:
-    """One expression, bottom-up."""
+    """Fold the constants of one expression, bottom-up."""
     yield_point()
     children = expr.children()
     if children:
@@ -43,7 +48,7 @@ def fold(expr: Expr) -> Expr:
 
 
 def _is_null(call: Call) -> bool:
-    """Whether a strict call has the argument NULL, and none with an effect or a constant that may fail."""
+    """Whether a strict call has a NULL argument, and no argument with a side effect or a constant that may fail."""
     return any(isinstance(arg, Const) and arg.value is None for arg in call.args) and not any(
         isinstance(node, Call) and (node.volatility == "v" or all(isinstance(a, Const) for a in node.args))
         for arg in call.args
@@ -68,7 +73,7 @@ def _as_in_list(expr: Or) -> InList | None:
     items: list[Expr] = []
     for term in expr.args:
         match term:
-            # This template is Python's own equality, which a set of the values has too.
+            # This template is Python's equality, which a set of the values uses too.
             case Call(source="({0} == {1})", strict=True, args=(Col() as left, Const() | Param() as item)):
                 if column not in (None, left) or left.type.kind not in ("int", "str", "bytes", "uuid"):
                     return None
@@ -96,7 +101,7 @@ def _connect(expr: And | Or, neutral: bool) -> Expr:
 
 
 def fold_constants(plan: Logical) -> Logical:
-    """The rule: folds every expression of filters, projections, joins and scans."""
+    """Fold every expression of the filters, projections, joins and scans in a plan."""
     return transform_up(plan, _fold_node)
 
 

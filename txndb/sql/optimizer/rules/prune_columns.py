@@ -1,6 +1,13 @@
-"""Projection pruning: scans learn which of their columns anything above reads, so that an index may cover them.
+"""Column pruning: each scan records which of its columns the plan reads, so that an index may cover them.
 
-Projections also drop expressions nobody reads, unless they are volatile.
+Projections also drop unused expressions, unless they are volatile. Here the index on (dept, salary) covers the query:
+
+    SELECT id, salary FROM emp WHERE dept = 3 AND salary > 100
+
+    Project
+      Output: id, salary
+      -> Index Only Scan on emp using emp_dept
+           Bounds: dept = 3 AND salary > 100
 """
 
 from __future__ import annotations
@@ -30,7 +37,7 @@ from txndb.sql.plan.logical import (
 
 
 def prune_columns(plan: Logical) -> Logical:
-    """The rule: everything the root gives is needed."""
+    """Prune the columns that do not contribute to the root's output."""
     return _prune(plan, {c.id for c in plan.columns})
 
 
@@ -83,6 +90,6 @@ def _project(node: Project, needed: set[int]) -> Logical:
 
 
 def _is_unread(node: Apply, needed: set[int]) -> bool:
-    """A subquery whose value nobody reads is not run, as in PostgreSQL: it may be dear, or fail."""
+    """Whether a subquery's value is unused. As in PostgreSQL, it then does not run: it may be expensive, or fail."""
     has_value = not node.kind.startswith("lateral") and not node.first
     return has_value and node.columns[-1].id not in needed and not is_volatile_plan(node.subplan)

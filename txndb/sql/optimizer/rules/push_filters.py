@@ -1,9 +1,17 @@
 """Predicate pushdown: every condition moves as close to the rows as its columns allow.
 
-Through projections (by substitution, if nothing volatile is involved), to the sides of joins, below subqueries that it
-does not use, or that have one value for all rows, below grouping when it is over the keys only; at last into scans,
-where access paths and the filters at the leaseholder come from. Never below LIMIT or DISTINCT ON, never to the padded
-side of an outer join; below a barrier only what is leakproof.
+A condition moves through projections (by substitution, if nothing volatile is involved), to the sides of joins, below
+subqueries that it does not use or that have one value for all rows, and below grouping if it uses only the keys. It
+ends in a scan, where it selects the access path or is evaluated at the leaseholder. It never moves below LIMIT or
+DISTINCT ON, or to the nullable side of an outer join. Only leakproof conditions move below a security barrier.
+
+    SELECT * FROM (SELECT id, dept + 1 AS n FROM emp) x WHERE n > 3 AND id = 4
+
+    Project
+      Output: id, (dept + 1)
+      -> Point Get on emp
+           Bounds: id = 4
+           Filter: ((dept + 1) > 3)
 """
 
 from __future__ import annotations
@@ -33,7 +41,7 @@ from txndb.sql.types.core import BOOL
 
 
 def push_filters(plan: Logical) -> Logical:
-    """The rule."""
+    """Push all conditions down, and then remove the security barriers."""
     return transform_up(transform_up(plan, _visit), _without_barrier)
 
 
@@ -82,7 +90,7 @@ def _split(conditions: list[Expr], test: Callable[[Expr], bool]) -> tuple[list[E
 
 
 def push(node: Logical, conditions: list[Expr]) -> Logical:
-    """The operator with the conditions applied as deep as possible."""
+    """Apply the conditions to an operator, as deep in its tree as possible."""
     if not conditions:
         return node
     match node:
@@ -145,7 +153,7 @@ def _apply(node: Apply, conditions: list[Expr]) -> Logical:
 
 
 def _compares(condition: Expr, made: Col, below: set[int]) -> bool:
-    """Whether a condition is of the subquery's value and columns of the input."""
+    """Whether a condition relates the subquery's value to columns of the input."""
     used = columns_of(condition).keys()
     return made.id in used and len(used) > 1 and used <= {made.id, *below} and not is_volatile(condition)
 
@@ -163,14 +171,14 @@ def _aggregation(node: Aggregation, conditions: list[Expr]) -> Logical:
 
 
 def _window(node: Window, conditions: list[Expr]) -> Logical:
-    """Whole partitions may go early."""
+    """Push down the conditions on PARTITION BY columns, which remove whole partitions."""
     keys = {key.id for key in node.calls[0].partition if isinstance(key, Col)}
     down, stay = _split(conditions, lambda c: set() < columns_of(c).keys() <= keys and not is_volatile(c))
     return _filter(node.with_inputs((push(node.input, down),)), stay)
 
 
 def _join(node: Join, above: list[Expr]) -> Logical:
-    """Conditions from above and the join's own, each to where it may go."""
+    """Push the conditions from above, and the join's own, to the sides that the kind of join allows."""
     left_ids = {c.id for c in node.left.columns}
     right_ids = {c.id for c in node.right.columns}
     to_left: list[Expr] = []

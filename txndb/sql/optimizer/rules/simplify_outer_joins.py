@@ -1,4 +1,13 @@
-"""Outer to inner join: a WHERE condition that no row of NULLs passes makes the padding rows of a LEFT JOIN useless."""
+"""Outer join reduction: a WHERE condition that rejects NULLs of the nullable side makes an outer join an inner join.
+
+SELECT * FROM emp e LEFT JOIN dept d ON d.id = e.dept WHERE d.title = 'x'
+
+Hash Join (inner)
+  Hash Condition: dept = id
+  -> Full Scan on emp e
+  -> Full Scan on dept d
+       Filter: (title = 'x')
+"""
 
 from __future__ import annotations
 
@@ -9,7 +18,7 @@ from txndb.sql.plan.logical import Filter, Join, Logical, transform_up
 
 
 def simplify_outer_joins(plan: Logical) -> Logical:
-    """The rule."""
+    """Turn LEFT and RIGHT joins into inner joins where the filter above them allows it."""
     return transform_up(plan, _simplify)
 
 
@@ -28,20 +37,20 @@ def _simplify(node: Logical) -> Logical:
 
 
 def _rejects_null(condition: Expr, ids: frozenset[int]) -> bool:
-    """Whether it cannot be TRUE when all of the columns `ids` are NULL."""
+    """Whether the condition cannot be true when all of the columns `ids` are NULL."""
     match condition:
         case And():
             return any(_rejects_null(a, ids) for a in condition.args)
         case IsTest(test="NULL", negated=True, arg=Col(id=id_)):
             return id_ in ids
         case Call(operator=True, strict=True):
-            return any(_null_with(a, ids) for a in condition.args)
+            return any(_propagates_null(a, ids) for a in condition.args)
     return False
 
 
-def _null_with(expr: Expr, ids: frozenset[int]) -> bool:
+def _propagates_null(expr: Expr, ids: frozenset[int]) -> bool:
     if isinstance(expr, Col):
         return expr.id in ids
     if isinstance(expr, Call) and expr.strict and (expr.operator or expr.cast):
-        return bool(columns_of(expr)) and any(_null_with(a, ids) for a in expr.args)
+        return bool(columns_of(expr)) and any(_propagates_null(a, ids) for a in expr.args)
     return False

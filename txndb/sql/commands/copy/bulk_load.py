@@ -1,7 +1,7 @@
-"""COPY into a table that its own transaction has made or emptied.
+"""The fast path of COPY into a table that the same transaction has created or truncated.
 
-Nobody else knows the ids under which such a table keeps its rows. So they need no locks and no look for their keys,
-and are stored while the data arrives, as the entries of a new index are: the commit writes the descriptor alone.
+No other transaction knows the index ids of such a table. So its rows need no locks and no lookup of their keys, and
+they are stored as the data arrives, like the entries of a new index. The commit writes only the descriptor.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from txndb.txn.api import KV, Txn
 from txndb.versions import Since
 
 
-class FreshTable:
-    """Takes the place of the INSERT in one COPY."""
+class BulkLoader:
+    """A bulk loader that replaces the INSERT operator for one COPY."""
 
     def __init__(self, kv: KV, txn: Txn, insert: Insert) -> None:
         codec, self._constraints = insert.codec, insert.constraints
@@ -28,7 +28,7 @@ class FreshTable:
         self.writer = IndexWriter(kv, txn, codec.table.index_ids)
 
     async def insert(self, rows: Rows, x: ExecContext) -> None:
-        """More rows; the error is that of the first one that fails."""
+        """Store more rows, or raise the error of the first one that fails."""
         if self._constraints.generate is not None:
             rows = await x.map(self._constraints.generate, rows)
         bad = await self._constraints.first_violation(rows, x)
@@ -39,13 +39,13 @@ class FreshTable:
         await self.writer.write(writes)
 
 
-async def fresh_table(block: Block, insert: Insert) -> FreshTable | None:
-    """The short way in, where there is one. A savepoint could not take the rows back, and whatever follows from a new
-    row could not see those that are on their way."""
+async def bulk_loader_for(block: Block, insert: Insert) -> BulkLoader | None:
+    """Return a bulk loader if the table qualifies. It does not if there is a savepoint, which could not undo the rows,
+    or an end-of-statement check, which could not see the rows in flight."""
     kv, txn, table = block.services.kv, block.txn, insert.codec.table
     if txn is None or block.base is None or block.savepoints or kv.version_in_use < Since.UNLOCKED_INGEST:
         return None
-    if table.strategy or has_after_checks(table):  # a partitioned table's rows go to others
+    if table.strategy or has_after_checks(table):  # a partitioned table routes its rows to partitions
         return None
     known = block.base.by_id(table.id)
     if isinstance(known, TableDesc) and not set(known.index_ids).isdisjoint(table.index_ids):
@@ -53,8 +53,8 @@ async def fresh_table(block: Block, insert: Insert) -> FreshTable | None:
     for index in table.index_ids:
         start = index_prefix(*index)
         end = prefix_end(start)
-        if not txn.can_push_down(start, end):  # it has written there
+        if not txn.can_push_down(start, end):  # the transaction has written there
             return None
         if [batch async for batch in txn.glance().scan(start, end, limit=1)]:
             return None
-    return FreshTable(kv, txn, insert)
+    return BulkLoader(kv, txn, insert)
