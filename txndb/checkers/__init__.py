@@ -1,10 +1,10 @@
-"""Checkers: a history in, what is wrong with it out. They know nothing of the database.
+"""History checkers: each takes a history and reports its anomalies. They know nothing of the database.
 
 Each is tested against histories with known verdicts and against hand-made wrong ones. From the bottom up:
 
-    verdict             what all of them answer with
-    reader, calls       a file -> operations -> calls, with their keys apart
-    linearizability     the two searches; `objects` words their verdicts
+    verdict             the result type of every checker
+    reader, calls       a file -> operations -> calls, split by key
+    linearizability     the two searches; `objects` explains their verdicts
     register, kv, mutex, counter, multiregister
                         objects that must be linearizable
     sets, queues, monotonic, uniqueids, sequential, cycle, balances, bank, schema

@@ -63,7 +63,7 @@ def check(
 
 
 def _named(ops: Sequence[Op]) -> set[str]:
-    """The accounts that transfers name, where they are objects with `from` and `to`."""
+    """Return the accounts that transfers name in their `from` and `to` fields."""
     transfers = [op.value for op in ops if op.f == "transfer" and isinstance(op.value, dict)]
     return {str(transfer[end]) for transfer in transfers for end in ("from", "to") if end in transfer}
 

@@ -25,7 +25,7 @@ Row = tuple[int, int, int]
 
 
 def check_bank(calls: Sequence[Call], accounts: int, total: int) -> list[str]:
-    """What is wrong; empty if nothing is. Operations: `read` and `transfer`."""
+    """Return the problems in a history of `read` and `transfer` calls."""
     reads = [call for call in calls if call.f == "read" and call.returned is not None]
     transfers = [call for call in calls if call.f == "transfer" and call.returned is not None and call.result]
     problems = [text for read in reads if (text := check_total(read, accounts, total))]
@@ -45,7 +45,7 @@ def _rows(call: Call) -> list[Row]:
 
 
 def check_total(read: Call, accounts: int, total: int) -> str:
-    """Finding 1: what is wrong with one read by itself."""
+    """Check one read by itself (condition 1)."""
     rows = _rows(read)
     if [row[0] for row in rows] != list(range(accounts)):
         return f"1: read at {read.invoked} saw accounts {[row[0] for row in rows]} instead of {accounts}"

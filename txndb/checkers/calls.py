@@ -1,4 +1,4 @@
-"""From a history's operations to what a checker works on: hashable values, keys apart, calls with their answers.
+"""Preparation of a history for checkers: hashable values, splitting by key, and pairing of calls with results.
 
 A history that cannot be read as its model wants raises `HistoryError`, with the index of the operation at fault: that
 is a broken file or the wrong model, not an anomaly.
@@ -68,27 +68,27 @@ def by_key(ops: Sequence[Op]) -> dict[Any, list[Op]]:
 
 
 def with_keys_split(ops: Sequence[Op], *, reads: frozenset[str], wanted: bool | None) -> list[Op]:
-    """Take values `[key, value]` apart, as histories of several independent objects have them.
+    """Split values of the form `[key, value]`, which histories of several independent objects use.
 
-    Args: `wanted` says whether values are such; None: find out. They are if every operation's value is a list of two
-    and every read is invoked with `[key, null]` – a read of a single object is invoked with null. The result's keys are
-    `Op.key`; where the operations have keys already nothing is taken apart.
+    `wanted` says whether the values have that form. If it is None, they do if every value is a list of two and every
+    read is invoked with `[key, null]`; a read of a single object is invoked with null. The keys go to `Op.key`.
+    Operations that already have keys are not split.
     """
     if wanted is False or any(op.key is not None for op in ops):
         return list(ops)
     if wanted is None and not _looks_keyed(ops, reads):
         return list(ops)
-    apart = []
+    split = []
     for op in ops:
         if op.value is None and op.type != "ok":
-            apart.append(op)
+            split.append(op)
             continue
         if not _is_pair(op.value):
             raise HistoryError(
                 f"operation {op.index}: {op.f} has the value {op.value!r} instead of [key, value]"
             )
-        apart.append(msgspec.structs.replace(op, key=op.value[0], value=op.value[1]))
-    return apart
+        split.append(msgspec.structs.replace(op, key=op.value[0], value=op.value[1]))
+    return split
 
 
 def _is_pair(value: Any) -> bool:
@@ -119,10 +119,10 @@ def judge_each_key(
     parts = by_key(ops)
     verdicts = {key: judge(part) for key, part in parts.items()}
     wrong = any(verdict.valid is False for verdict in verdicts.values())
-    for again in harder:
+    for next_judge in harder:
         for key, part in parts.items():
             if not wrong and verdicts[key].valid is None:
-                verdicts[key] = again(part)
+                verdicts[key] = next_judge(part)
                 wrong = verdicts[key].valid is False
     anomalies: list[Anomaly] = []
     notes = []

@@ -34,7 +34,7 @@ class _UsageError(click.UsageError):
 
 
 class _Command(click.Command):
-    """Ends with 64 instead of 2 when the command line is wrong."""
+    """A command that exits with 64 instead of 2 on a usage error."""
 
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any

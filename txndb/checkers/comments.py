@@ -1,7 +1,7 @@
 """Causal reverse (Jepsen's `comments`): a later write is seen, an earlier one, long completed, is not.
 
 Clients insert ids, each in a transaction of its own, into several tables; readers read all of them in one transaction.
-When the insert of w1 completed before that of w2 was invoked, real time puts w1 first, and whoever sees w2 must see
+When the insert of w1 completed before that of w2 was invoked, real time puts w1 first, and a read that sees w2 must see
 w1. A database can be serializable and break this: it is free to order transactions against real time. Strict
 serializability, and the commit timestamps this database waits for, forbid it. On a page of comments it is the answer
 without the question.
@@ -34,7 +34,7 @@ _WRITES = ("write", "add", "insert")
 
 
 class Insert(msgspec.Struct):
-    """One id. Positions are places in the history."""
+    """The insert of one id. `invoked` and `completed` are positions in the history."""
 
     id: Hashable
     index: int
@@ -67,7 +67,7 @@ def check(ops: Sequence[Op]) -> Verdict:
 
 
 def _some(anomalies: list[Anomaly]) -> list[Anomaly]:
-    """The first of each kind."""
+    """Return the first few anomalies of each kind."""
     kinds: dict[str, list[Anomaly]] = {}
     for anomaly in anomalies:
         kinds.setdefault(anomaly.kind, []).append(anomaly)

@@ -53,7 +53,7 @@ def _pairs(op: Op) -> list[tuple[str, str]]:
 
 
 def check_ring(successor: Mapping[int, int], keys: int) -> str:
-    """What is wrong with the ring, or an empty string."""
+    """Describe the defect of the ring, or return an empty string."""
     if not successor:
         return "no ring at all: no keys were read"
     if sorted(successor) != list(range(keys)):

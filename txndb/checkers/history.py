@@ -1,4 +1,4 @@
-"""The history of a run: what clients asked for and what they were told, in order of virtual time.
+"""The history of a run: the clients' requests and their results, in order of virtual time.
 
 Operations come in pairs, in the form Jepsen made common (and `docs/checking-histories.md` explains): `invoke`, then
 `ok` (it happened, with its result), `fail` (it certainly did not happen) or `info` (nobody knows). After an `info` the
@@ -24,7 +24,7 @@ class Op(msgspec.Struct):
     key: Any = None
     time_us: int = 0
     error: Any = None
-    """What a client was told, where the history was recorded with it; None otherwise."""
+    """The error that the client received, if the history records it."""
 
 
 class Call(msgspec.Struct, frozen=True):

@@ -46,7 +46,7 @@ Pure = Callable[[Call], bool]
 """Whether a call leaves every state in which it fits as it is."""
 
 Blur = Callable[[Sequence[Call]], list[Call]]
-"""The calls, in order, with values made one that no answer tells apart: more calls are alike then (invariant 3)."""
+"""A function that merges the values that no result distinguishes, so that more calls are alike (invariant 3)."""
 
 STEPS_MAX: Final = 5_000_000
 MEMORY_BYTES_MAX: Final = 1 << 30
@@ -58,7 +58,7 @@ _STATES_SHOWN: Final = 8
 
 
 class Judgement:
-    """`valid` is True, False or None (undecided).
+    """The result of a search. `valid` is True, False or None (undecided).
 
     `stuck` is the first call that no order of the calls before its return explains; `states` are (some of) the states
     the object may have been in when the call before it had returned.
@@ -138,7 +138,7 @@ class _Configurations:
         self.count = 0
 
     def add(self, state: Hashable, done: int, used: int) -> bool:
-        """Whether it was not yet covered by one that is there."""
+        """Add a configuration unless an existing one covers it. Return whether it was added."""
         sets = self.used.setdefault((state, done), [])
         for other in sets:
             if other & used == other:

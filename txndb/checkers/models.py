@@ -1,8 +1,8 @@
-"""All models by name: which operations a history of each has, which options its verdict depends on, and who judges it.
+"""The registry of models: the operations of each, the options that it uses, and its checker.
 
-`judge` is what `txndb check`, and whoever has a recorded history, calls. It takes keys apart, judges, and never
-guesses; a history of another form raises `HistoryError`. A history in which nothing was done is valid where the model
-asks something of all operations, and unknown where it waits for a read.
+`judge` is the entry point for `txndb check` and other callers. It splits the history by key, checks it, and never
+guesses; a history of another form raises `HistoryError`. An empty history is valid if the model constrains all
+operations, and unknown if the model needs a read.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from txndb.checkers.verdict import Verdict
 
 
 class Options(msgspec.Struct, frozen=True):
-    """What verdicts depend on besides the history; None means: the model's default, or find out."""
+    """The options of a check. None means the model's default, or detection from the history."""
 
     initial: Any = msgspec.UNSET
     """First value of a register (null; 0 for `cas-register`), of all registers or by key, of a counter (0), of a kv
@@ -47,12 +47,12 @@ class Options(msgspec.Struct, frozen=True):
     """Isolation level that `valid` is about, for `append` and `rw`."""
     sequential_keys: bool = False
     linearizable_keys: bool = False
-    """For `rw`: what may be taken for granted of each key by itself."""
+    """For `rw`: the guarantees that each key by itself is assumed to give."""
     total: int | None = None
     accounts: tuple[str, ...] | None = None
     negative_allowed: bool = False
     keys: int | None = None
-    """Keys of the ring, reads of which show fewer."""
+    """The number of keys in the ring, for histories whose reads show fewer."""
     null_unknown: bool | None = None
     """Whether a read of null says nothing (yes for `cas-register`) or that there was no value."""
     allow_stale: bool = False
@@ -77,7 +77,7 @@ class Model(msgspec.Struct, frozen=True):
     reads: frozenset[str] = frozenset()
     """Where not empty, the history is judged key by key; these operations tell whether values carry the key."""
     whole: Callable[[Sequence[Op]], list[Op]] = list
-    """What has to be read from the history as a whole before its keys are taken apart."""
+    """A preprocessing step on the whole history, before it is split by key."""
 
 
 def judge(ops: Sequence[Op], name: str, options: Options | None = None) -> Verdict:

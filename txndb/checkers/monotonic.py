@@ -42,7 +42,7 @@ class _Row(msgspec.Struct, frozen=True):
 
 
 class _Moment(msgspec.Struct, frozen=True):
-    """What was known when a call returned."""
+    """A finished call and the row that it observed."""
 
     invoked: int
     returned: int

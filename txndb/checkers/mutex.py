@@ -1,7 +1,8 @@
 """Mutex: a lock that one at a time may hold. Operations: `acquire` and `release`, without values.
 
-Acquiring is possible when it is free, releasing when it is held (Knossos' model). Whoever did not get it, or did not
-hold it, records `fail`: then nothing happened. An acquisition of unknown outcome may hold it for ever.
+Acquiring is possible when the lock is free, releasing when it is held (Knossos' model). A client that did not get the
+lock, or did not hold it, records `fail`, which has no effect. An acquisition of unknown outcome may hold the lock
+forever.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ def judge(ops: Sequence[Op], kind: Object, initial: Hashable, steps_max: int = S
 def judge_calls(
     ops: Sequence[Op], calls: Sequence[Call], kind: Object, initial: Hashable, steps_max: int = STEPS_MAX
 ) -> Verdict:
-    """The same for calls already prepared; their positions are places in `ops`."""
+    """Like `judge`, for calls that are already prepared. Their positions are indexes into `ops`."""
     found = check(calls, initial, kind.step, steps_max, kind.pure, kind.blur)
     if found.valid is None:
         return Verdict(None, kind.model, note=f"undecided after {steps_max} steps with {len(calls)} calls")
@@ -54,7 +54,7 @@ def _anomaly(ops: Sequence[Op], calls: Sequence[Call], kind: Object, found: Judg
     stuck = found.stuck
     if stuck is None or stuck.returned is None:
         return Anomaly("nonlinearizable", f"no order explains the {len(calls)} calls")
-    beside = [
+    overlapping = [
         call
         for call in calls
         if call.invoked < stuck.returned
@@ -65,10 +65,10 @@ def _anomaly(ops: Sequence[Op], calls: Sequence[Call], kind: Object, found: Judg
     if found.states:
         states = sorted(kind.show(state) for state in found.states)
         lines.append(f"what had returned by then leaves only: {'; '.join(states)}")
-    if beside:
+    if overlapping:
         lines.append("what overlaps it, or may still have taken effect:")
-        lines += [f"  {_describe(ops, call)}" for call in beside[-_OVERLAPPING_SHOWN:]]
-    shown = [stuck, *beside[-_OVERLAPPING_SHOWN:]]
+        lines += [f"  {_describe(ops, call)}" for call in overlapping[-_OVERLAPPING_SHOWN:]]
+    shown = [stuck, *overlapping[-_OVERLAPPING_SHOWN:]]
     places = {place for call in shown for place in (call.invoked, call.returned) if place is not None}
     return Anomaly("nonlinearizable", "\n".join(lines), tuple(ops[place].index for place in sorted(places)))
 
@@ -95,5 +95,5 @@ def known_only(ops: Sequence[Op], operations: Iterable[str]) -> None:
 
 
 def answered(ops: Sequence[Op], reads: Sequence[str]) -> list[Call]:
-    """The calls without reads that nothing is known of; positions are places in `ops`."""
+    """Return the calls except for unanswered reads. Their positions are indexes into `ops`."""
     return [call for call in pair_strictly(ops) if call.returned is not None or call.f not in reads]

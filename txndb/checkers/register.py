@@ -58,7 +58,7 @@ _UNSEEN: Final = _Unseen()
 
 
 def blur(calls: Sequence[Call]) -> list[Call]:
-    """The calls, those of unknown outcome with all values as one that no answer depends on: dozens may be alike then.
+    """Merge the values of unknown calls that no result depends on, so that many of those calls become alike.
 
     An answer depends on what was read, looked up or compared with; and, where an unknown compare-and-set may have put
     such a value there, on what that was compared with.
@@ -120,7 +120,7 @@ def _describe(call: Call | None) -> str:
 
 
 def settle(ops: Sequence[Op]) -> list[Op]:
-    """Failed compare-and-sets as what they say in the history as a whole (of all keys).
+    """Interpret failed compare-and-sets according to the whole history, across all keys.
 
     A failure means that the value differed: it becomes an `ok` with False. It says nothing if it carries an `error`, or
     where some `cas` of the history was answered `ok` with true or false: then that is the answer, and a failure did not

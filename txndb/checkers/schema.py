@@ -1,9 +1,9 @@
-"""A table that changes its shape: every read is of one catalogue and one moment, DDL is serialized with everything.
+"""Schema changes: every read sees one catalog version at one moment, and DDL is serializable with all else.
 
 Operations: `put` (key; argument: the row's value, None if it was deleted), `column` (argument: the new column's
-default, which all rows have), `truncate` (argument: the epoch that begins), `side` (argument: the number in the table
-made anew), `look` (result: all rows; the same by value; single look-ups by value; the rows of `side` – the latter three
-None or empty in a read of one statement).
+default, which all rows have), `truncate` (argument: the epoch that begins), `side` (argument: the number in the
+recreated table), `look` (result: all rows; the same by value; single look-ups by value; the rows of `side` – the latter
+three None or empty in a read of one statement).
 
 What must hold (numbered as reported):
 1. a look is whole: row -1 is there, all rows have four columns, the epoch of row -1, and one value in the last column;
@@ -32,7 +32,7 @@ _KINDS: Final = {"1": "half-altered", "2": "index-differs", "3": "side-differs",
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """The verdict on a recorded history; unknown if nobody looked.
+    """Check a recorded history. The verdict is unknown if it has no `look`.
 
     The keys are those that were put. Other operations, DDL that leaves no trace in the rows, are not looked at.
     """
@@ -66,7 +66,7 @@ def _is_look(result: Any) -> bool:
 
 
 def check_schema(calls: Sequence[Call], keys: int) -> list[str]:
-    """What is wrong; empty if nothing is."""
+    """Return the problems in a history."""
     looks = [call for call in calls if call.f == "look" and call.returned is not None]
     problems = [f"look at {look.invoked}: {text}" for look in looks if (text := check_look(look.result))]
     if problems:
@@ -84,7 +84,7 @@ def check_schema(calls: Sequence[Call], keys: int) -> list[str]:
 
 
 def check_look(result: Any) -> str:
-    """Findings 1 to 3: what is wrong with one look by itself."""
+    """Check one `look` by itself (conditions 1 to 3)."""
     rows, by_value, probes, side = result
     if not rows or rows[0][0] != -1:
         return f"1: row -1 is missing in {rows}"

@@ -2,8 +2,8 @@
 
 A `write` inserts the subkeys of a key one after another, each in a transaction of its own. A `read` asks for them in
 reverse order, each in a transaction of its own; its result is `[key, [answers in the order asked]]`, null for a subkey
-that was not there – or the list alone, where operations have keys. Whoever saw a later subkey must then see all earlier
-ones: a null after an answer that is none is the anomaly (`out-of-order`).
+that was not there – or the list alone, where operations have keys. A read that saw a later subkey must then see all
+earlier ones: a null after a non-null answer is the anomaly (`out-of-order`).
 
 It does not ask that reads be recent: that is what linearizability is for.
 """

@@ -36,7 +36,7 @@ _ELEMENTS_SHOWN: Final = 10
 
 
 class Element(msgspec.Struct):
-    """What is known of one element's additions; positions in the history, far ahead where there is none."""
+    """The history positions of one element's additions. A missing position is `_FOREVER`."""
 
     begun: int = _FOREVER
     """The first attempt's invocation, of those that did not fail."""

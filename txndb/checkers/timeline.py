@@ -1,4 +1,4 @@
-"""Operations in time, as a picture: what of a history an anomaly without a cycle is about, and what went on beside it.
+"""A timeline picture for an anomaly without a cycle: its operations and those that overlap them.
 
 A row for each process, a bar for each operation from its invocation to its completion, by their order in the history –
 which is all that real time says. Operations the anomaly names are red; one whose outcome is unknown has no end. Only
@@ -15,17 +15,17 @@ from txndb.checkers.objects import short
 from txndb.checkers.verdict import Anomaly
 
 OPERATIONS_MAX = 40
-"""Those that the anomaly names come first, then those that end last."""
+"""The operations that the anomaly names are preferred, then those that end last."""
 _COLUMN_PX, _ROW_PX, _BAR_PX, _LEFT_PX, _TOP_PX, _CHAR_PX = 64, 34, 24, 110, 44, 7
-_NAMED, _BESIDE = ("#f7d9d4", "#a61e1e"), ("#e8eef5", "#1f5f99")
+_NAMED, _OVERLAPPING = ("#f7d9d4", "#a61e1e"), ("#e8eef5", "#1f5f99")
 
 Span = tuple[Op, Op | None]
-"""An operation: its invocation, and its completion unless nobody knows it."""
+"""An operation's invocation, and its completion if that is known."""
 
 
 def panel(anomaly: Anomaly, ops: Sequence[Op]) -> tuple[str, float, float]:
     """The drawing of one anomaly, its width and its height in pixels; empty when it names no operation of `ops`."""
-    spans = _shown(anomaly, ops)
+    spans = _spans_to_draw(anomaly, ops)
     if not spans:
         return "", 0.0, 0.0
     named = frozenset(anomaly.ops)
@@ -43,12 +43,12 @@ def panel(anomaly: Anomaly, ops: Sequence[Op]) -> tuple[str, float, float]:
     for begin, end in spans:
         left = _LEFT_PX + column[begin.index] * _COLUMN_PX
         right = width - 24 if end is None else _LEFT_PX + column[end.index] * _COLUMN_PX + _COLUMN_PX // 2
-        colours = _NAMED if begin.index in named or (end is not None and end.index in named) else _BESIDE
+        colours = _NAMED if begin.index in named or (end is not None and end.index in named) else _OVERLAPPING
         parts.append(_bar(left, _TOP_PX + rows[begin.process] * _ROW_PX, right - left, begin, end, colours))
     return "".join(parts), float(width), float(_TOP_PX + len(rows) * _ROW_PX + 16)
 
 
-def _shown(anomaly: Anomaly, ops: Sequence[Op]) -> list[Span]:
+def _spans_to_draw(anomaly: Anomaly, ops: Sequence[Op]) -> list[Span]:
     named = frozenset(anomaly.ops)
     spans = _spans(ops)
     about = [s for s in spans if s[0].index in named or (s[1] is not None and s[1].index in named)]
@@ -57,7 +57,7 @@ def _shown(anomaly: Anomaly, ops: Sequence[Op]) -> list[Span]:
     first = min(begin.index for begin, _ in about)
     last = max((end if end is not None else begin).index for begin, end in about)
     keys = {repr(begin.key) for begin, _ in about}
-    beside = [
+    overlapping = [
         span
         for span in spans
         if span not in about
@@ -65,9 +65,9 @@ def _shown(anomaly: Anomaly, ops: Sequence[Op]) -> list[Span]:
         and span[0].index <= last
         and (span[1] is None or span[1].index >= first)
     ]
-    beside.sort(key=lambda span: len(ops) if span[1] is None else span[1].index)
+    overlapping.sort(key=lambda span: len(ops) if span[1] is None else span[1].index)
     room = max(0, OPERATIONS_MAX - len(about))
-    return about[:OPERATIONS_MAX] + beside[len(beside) - min(room, len(beside)) :]
+    return about[:OPERATIONS_MAX] + overlapping[len(overlapping) - min(room, len(overlapping)) :]
 
 
 def _spans(ops: Sequence[Op]) -> list[Span]:

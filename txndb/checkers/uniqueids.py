@@ -1,4 +1,4 @@
-"""Unique ids: whoever asks for a number gets one that nobody else gets. Operation: `generate` (result: the id)."""
+"""Unique ids: no id is handed out twice. Operation: `generate` (result: the id)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from txndb.checkers.verdict import Anomaly, Verdict
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """The verdict; anomalies are `duplicate`. An id whose operation has an unknown outcome was told to nobody."""
+    """Report `duplicate` anomalies. Operations of unknown outcome returned no id and are ignored."""
     known_only(ops, ("generate",))
     given: dict[Hashable, list[int]] = {}
     for op in ops:

@@ -1,4 +1,4 @@
-"""What a checker says of a history: one shape for all models, so that shell, soak and tests print them alike.
+"""The result of a checker. It has one shape for all models, so that shell, soak and tests print it alike.
 
 A verdict has three outcomes. `valid=True`: nothing in the history contradicts the model. `valid=False`: the anomalies
 prove that no execution the model allows can have produced the history. `valid=None`: unknown – the checker gave up, or
@@ -40,7 +40,7 @@ class Verdict(msgspec.Struct, frozen=True):
     levels: dict[str, bool] = {}
     """For transactional models, every level with whether it still holds."""
     note: str = ""
-    """What the verdict leaves open, or why it is unknown."""
+    """A note on what the verdict leaves open, or on why it is unknown."""
 
     def as_json(self) -> dict[str, Any]:
         """The object `txndb check --json` prints: `valid` is true, false or "unknown"; empty parts are left out."""

@@ -56,7 +56,7 @@ class Cycle(msgspec.Struct, frozen=True):
     kind: str
     edges: tuple[Edge, ...]
     reasons: tuple[tuple[object, ...], ...]
-    """Of each edge."""
+    """The reason for each edge."""
 
     def suffixed(self, suffix: str) -> Cycle:
         """The same cycle in a graph whose edges were inferred on the premise that `suffix` names."""
@@ -64,7 +64,7 @@ class Cycle(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, kind=bare + suffix) if suffix else self
 
 
-Kept = dict[str, list[Cycle]]
+CyclesByKind = dict[str, list[Cycle]]
 """The shortest cycles of each kind."""
 
 
@@ -88,7 +88,7 @@ def search(graph: Graph, extra: int, *, anti: bool) -> list[Cycle]:
         extra: `PROCESS` and `REALTIME` edges to allow besides dependencies.
         anti: Also those of kind G2, which take the most time to look for.
     """
-    found: Kept = {}
+    found: CyclesByKind = {}
     everything = graph.step(WW | WR | RW | extra)
     parts = [part for part in components(range(len(graph.succ)), everything) if len(part) > 1]
     if not parts:
@@ -99,7 +99,7 @@ def search(graph: Graph, extra: int, *, anti: bool) -> list[Cycle]:
     _single(graph, inside, WW | WR | extra, found)
     _nonadjacent(graph, inside, WW | WR | extra, found)
     if anti:
-        _closed(graph, _rw_inside(graph, inside), RW, WW | WR | RW | extra, inside, found)
+        _close_cycles(graph, _rw_inside(graph, inside), RW, WW | WR | RW | extra, inside, found)
     return [cycle for kind in sorted(found) for cycle in found[kind]]
 
 
@@ -112,25 +112,30 @@ def _rw_inside(graph: Graph, inside: dict[int, int]) -> list[tuple[int, int]]:
     return [(a, b) for a, b in graph.edges(RW) if a in inside and inside[a] == inside.get(b)]
 
 
-def _through(graph: Graph, inside: dict[int, int], needed: int, mask: int, found: Kept) -> None:
+def _through(graph: Graph, inside: dict[int, int], needed: int, mask: int, found: CyclesByKind) -> None:
     """Cycles of edges of `mask` with at least one of kind `needed`."""
     successors = _within(graph.step(mask), inside)
     parts = [part for part in components(inside, successors) if len(part) > 1]
     part_of = {node: number for number, part in enumerate(parts) for node in part}
     edges = [(a, b) for a, b in graph.edges(needed) if a in part_of and part_of[a] == part_of.get(b)]
-    _closed(graph, edges, needed, mask, part_of, found)
+    _close_cycles(graph, edges, needed, mask, part_of, found)
 
 
-def _single(graph: Graph, inside: dict[int, int], mask: int, found: Kept) -> None:
+def _single(graph: Graph, inside: dict[int, int], mask: int, found: CyclesByKind) -> None:
     successors = _within(graph.step(mask), inside)
     parts = components(inside, successors)
     back = reaching([(b, a) for a, b in _rw_inside(graph, inside)], parts, successors)
     edges = [(a, b) for a, b in _rw_inside(graph, inside) if (b, a) in back]
-    _closed(graph, edges, RW, mask, inside, found)
+    _close_cycles(graph, edges, RW, mask, inside, found)
 
 
-def _closed(
-    graph: Graph, edges: list[tuple[int, int]], kind: int, mask: int, inside: dict[int, int], found: Kept
+def _close_cycles(
+    graph: Graph,
+    edges: list[tuple[int, int]],
+    kind: int,
+    mask: int,
+    inside: dict[int, int],
+    found: CyclesByKind,
 ) -> None:
     """Close some of `edges`, each with the shortest way back by edges of `mask`."""
     successors = _within(graph.step(mask), inside)
@@ -142,7 +147,7 @@ def _closed(
 
 
 def _some(edges: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
-    """At most `ELLE_SEARCHES_MAX` of them, spread evenly."""
+    """Return at most `ELLE_SEARCHES_MAX` edges, spread evenly."""
     step = -(-len(edges) // ELLE_SEARCHES_MAX) or 1
     return iter(edges[::step])
 
@@ -152,7 +157,7 @@ def _label(graph: Graph, a: int, b: int, mask: int) -> int:
     return next((kind for kind in _PREFERENCE if bits & kind), VIA)
 
 
-def _nonadjacent(graph: Graph, inside: dict[int, int], mask: int, found: Kept) -> None:
+def _nonadjacent(graph: Graph, inside: dict[int, int], mask: int, found: CyclesByKind) -> None:
     """Nodes of the product: twice the node, plus the bit."""
 
     def successors(state: int) -> list[int]:
@@ -187,10 +192,10 @@ def _nonadjacent(graph: Graph, inside: dict[int, int], mask: int, found: Kept) -
         _keep(graph, walk, found)
 
 
-def _keep(graph: Graph, walk: list[Edge], found: Kept) -> None:
+def _keep(graph: Graph, walk: list[Edge], found: CyclesByKind) -> None:
     edges, reasons = _through_hubs(graph, walk)
     start = edges.index(min(edges))
-    edges, reasons = _joined(edges[start:] + edges[:start], reasons[start:] + reasons[:start])
+    edges, reasons = _merge_order_edges(edges[start:] + edges[:start], reasons[start:] + reasons[:start])
     cycle = _simple(edges, reasons)
     same = found.setdefault(cycle.kind, [])
     if any({a for a, _, _ in cycle.edges} == {a for a, _, _ in other.edges} for other in same):
@@ -218,8 +223,8 @@ def _through_hubs(graph: Graph, walk: list[Edge]) -> tuple[list[Edge], Reasons]:
     return edges, reasons
 
 
-def _joined(edges: list[Edge], reasons: Reasons) -> tuple[list[Edge], Reasons]:
-    """Neighbouring edges of process or real time are one, both orders being transitive."""
+def _merge_order_edges(edges: list[Edge], reasons: Reasons) -> tuple[list[Edge], Reasons]:
+    """Merge adjacent process edges and adjacent real-time edges, since both orders are transitive."""
     out: list[Edge] = []
     why: Reasons = []
     for edge, reason in zip(edges, reasons, strict=True):
@@ -232,7 +237,7 @@ def _joined(edges: list[Edge], reasons: Reasons) -> tuple[list[Edge], Reasons]:
 
 
 def _simple(edges: list[Edge], reasons: Reasons) -> Cycle:
-    """The walk itself, or where it visits a transaction twice, the better of the walks it falls into."""
+    """Return the walk as a cycle. If it visits a transaction twice, return the better of its two halves."""
     seen: dict[int, int] = {}
     for place, (a, _, _) in enumerate(edges):
         if a in seen:

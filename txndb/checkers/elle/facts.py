@@ -1,4 +1,4 @@
-"""What the writes of a history say by themselves: who wrote which value, and which keys hold lists.
+"""An index of a history's writes: which transaction wrote each value, and which keys hold lists.
 
 Everything Elle infers hangs on *recoverability*: a value read leads to the one transaction that wrote it. Where two
 transactions wrote the same value to a key, or one did twice, the history is malformed there: such a value is named
@@ -23,7 +23,7 @@ class Found(msgspec.Struct):
 
 
 class Writer(msgspec.Struct, frozen=True):
-    """Who wrote a value."""
+    """The transaction that wrote a value."""
 
     node: int
     final: bool
@@ -44,7 +44,7 @@ class Facts:
         self.malformed: list[str] = []
         """Why the history cannot be judged in full."""
         self.seen: set[int] = set()
-        """Transactions of which a committed one read a write."""
+        """The transactions whose writes a committed transaction read."""
         self._sort_keys(model)
         self._collect_writers()
 
@@ -100,7 +100,7 @@ class Facts:
         return self.txns[node].status == "fail"
 
     def name(self, node: int) -> str:
-        """How texts call a transaction: by its history index."""
+        """Return a transaction's name in reports, which is its history index."""
         return f"T{self.txns[node].index}"
 
 

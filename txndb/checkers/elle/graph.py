@@ -72,8 +72,8 @@ class Graph:
             for b, why in reasons.items():
                 self.add(hub, b, VIA, why)
             outside = {}
-        # Who is both source and target cannot use the hub, for it would lead back. More than a few of these are lost
-        # updates anyway.
+        # A node that is both source and target cannot use the hub, which would lead back to it. More than a few such
+        # nodes are lost updates anyway.
         for a in (*outside, *list(inside)[:ELLE_PAIRS_MAX]):
             for b, why in reasons.items():
                 self.add(a, b, kind, why)
@@ -164,7 +164,7 @@ def shortest_path(start: int, goal: int, successors: Successors) -> list[int]:
 def reaching(
     pairs: Iterable[tuple[int, int]], parts: list[list[int]], successors: Successors
 ) -> set[tuple[int, int]]:
-    """Those of `pairs` (a, b) where b can be reached from a.
+    """Return the `pairs` (a, b) for which b is reachable from a.
 
     Args:
         pairs: Questions; nodes outside `parts` reach nothing.

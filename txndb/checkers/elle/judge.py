@@ -1,4 +1,4 @@
-"""The two checkers: a history in, the anomalies it proves and the isolation level that still holds out.
+"""The two Elle checkers, which report a history's anomalies and the isolation level that still holds.
 
     check_append    transactions that append to lists and read them
     check_rw        transactions that write and read registers, every value written once
@@ -11,10 +11,10 @@ stronger levels are reported all the same, and `weakest_level` tells how far the
 verdict means that nothing contradicts the level asked for, but the history is malformed, has no committed transaction,
 or lacks what that level speaks of (invocations, for real time).
 
-Order of work: transactions; what reads prove by themselves; the dependency graph; its cycles; then, as long as
-a level above still stands, cycles with process order, and with real time. For these the graph of registers is built
-anew, with the versions of each key in the order the level in question promises (`registers`, rule 3): so a stale read
-is found though nothing but time tells which of two blind writes came first.
+Order of work: transactions; what reads prove by themselves; the dependency graph; its cycles; then, as long as a level
+above still stands, cycles with process order, and with real time. For these the graph of registers is rebuilt, with the
+versions of each key in the order the level in question promises (`registers`, rule 3): so a stale read is found though
+nothing but time tells which of two blind writes came first.
 """
 
 from __future__ import annotations
@@ -102,13 +102,13 @@ _STAGES = (
 )
 
 
-_CIRCLES = ("cyclic-versions-process", "cyclic-versions-realtime")
+_VERSION_CYCLES = ("cyclic-versions-process", "cyclic-versions-realtime")
 
 
 def _judge(ops: Sequence[Op], model: str, level: str, assume: tuple[str, ...]) -> Verdict:
     txns, facts, graph = build(ops, model, assume)
-    circles = [found for found in facts.found if found.kind in _CIRCLES]
-    facts.found = [found for found in facts.found if found.kind not in _CIRCLES]
+    version_cycles = [found for found in facts.found if found.kind in _VERSION_CYCLES]
+    facts.found = [found for found in facts.found if found.kind not in _VERSION_CYCLES]
     dead = {out for found in facts.found for out in RULES_OUT[found.kind]}
     cycles: list[Cycle] = []
     for stage in _STAGES:
@@ -119,7 +119,7 @@ def _judge(ops: Sequence[Op], model: str, level: str, assume: tuple[str, ...]) -
         if facts.registers and not set(stage.assume) <= set(assume):
             suffix = stage.suffix
             _, premised, graph = build(ops, model, (*assume, *stage.assume))
-            circles += [found for found in premised.found if found.kind == "cyclic-versions" + suffix]
+            version_cycles += [found for found in premised.found if found.kind == "cyclic-versions" + suffix]
         for cycle in search(graph, stage.extra, anti=not stage.extra or holds[stage.serializable]):
             named = cycle.suffixed(suffix)
             ruled_out = _ruled_out(named)
@@ -127,8 +127,8 @@ def _judge(ops: Sequence[Op], model: str, level: str, assume: tuple[str, ...]) -
                 cycles.append(named)
                 dead.update(ruled_out)
         holds = levels.holding(dead)
-        for found in circles:
-            # Where a cycle of transactions says the same it says it more clearly.
+        for found in version_cycles:
+            # A cycle of transactions that proves the same is the clearer report.
             if found.kind == "cyclic-versions" + stage.suffix and any(
                 holds[o] for o in RULES_OUT[found.kind]
             ):
@@ -144,7 +144,7 @@ def _ruled_out(cycle: Cycle) -> tuple[str, ...]:
     return RULES_OUT[cycle.kind]
 
 
-def _shown(txns: Txns, facts: Facts) -> tuple[list[Anomaly], list[str]]:
+def _direct_anomalies(txns: Txns, facts: Facts) -> tuple[list[Anomaly], list[str]]:
     """The first anomalies of each kind that need no graph, and notes of how many there are."""
     kinds: dict[str, list[Found]] = {}
     for found in facts.found:
@@ -161,7 +161,7 @@ def _shown(txns: Txns, facts: Facts) -> tuple[list[Anomaly], list[str]]:
 def _verdict(
     txns: Txns, facts: Facts, cycles: list[Cycle], dead: set[str], model: str, level: str
 ) -> Verdict:
-    anomalies, more = _shown(txns, facts)
+    anomalies, more = _direct_anomalies(txns, facts)
     anomalies += [explain.anomaly(cycle, txns.all) for cycle in cycles]
     anomalies.sort(key=lambda anomaly: levels.severity(anomaly.kind), reverse=True)
     holds = levels.holding(dead)

@@ -21,10 +21,10 @@ that it could have contradicted: without invocations a history has no real time 
 serializability, and where no process ran two transactions it cannot speak for sessions. When nothing is left it is
 `none`.
 
-Why snapshot isolation dies of every cycle without two adjacent rw: give each transaction a start and a commit. Under
-snapshot isolation ww and wr mean "committed before the other started", rw means "started before the other committed".
-Going round a cycle where each rw is followed by ww or wr, the time only ever grows. (With real time counted as
-"committed before the other started" the same holds for its strong variants.)
+Why snapshot isolation is ruled out by every cycle without two adjacent rw: give each transaction a start and a commit.
+Under snapshot isolation ww and wr mean "committed before the other started", rw means "started before the other
+committed". Going round a cycle where each rw is followed by ww or wr, the time only ever grows. (With real time counted
+as "committed before the other started" the same holds for its strong variants.)
 """
 
 from __future__ import annotations

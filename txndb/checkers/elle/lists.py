@@ -58,19 +58,19 @@ class ListKey:
         raw: list[Any] = longest.value if longest else []
         self.agreed = len(raw)
         """How much of `order` no read contradicts."""
-        self.strays: list[tuple[Read, int]] = []
-        """Reads that are no prefix of the longest, with the length of what they share."""
+        self.divergent: list[tuple[Read, int]] = []
+        """The reads that are not a prefix of the longest, each with the length of the common prefix."""
         for read in reads:
             if raw[: len(read.value)] != read.value:
                 shared = _shared(raw, read.value)
-                self.strays.append((read, shared))
+                self.divergent.append((read, shared))
                 self.agreed = min(self.agreed, shared)
         self.order: list[Hashable] = [freeze(element) for element in raw]
         self.observed = set(self.order)
-        for read, shared in self.strays:
+        for read, shared in self.divergent:
             self.observed.update(freeze(element) for element in read.value[shared:])
         self.writers: list[Writer | None] = []
-        """Of each agreed element, its committed writer; None when it aborted or is not known."""
+        """The committed writer of each agreed element, or None if it aborted or is unknown."""
 
     @property
     def whole(self) -> bool:
@@ -101,12 +101,12 @@ def observe(facts: Facts) -> list[ListKey]:
 
 
 class _State(msgspec.Struct):
-    """What a transaction knows of a key so far: the version it read, and its own appends since."""
+    """A transaction's view of a key so far: the version it read, and its own appends since."""
 
     base: list[Any] | None = None
     own: list[Hashable] = []
-    spoilt: bool = False
-    """A read contradicted these: what it and later ones show is no version the transaction's steps lead to."""
+    contradicted: bool = False
+    """Whether a read contradicted this view. That read and later ones then show no valid version."""
 
 
 def _reads_of(facts: Facts, txn: Txn, reads: dict[Hashable, list[Read]]) -> None:
@@ -137,11 +137,11 @@ def _reads_of(facts: Facts, txn: Txn, reads: dict[Hashable, list[Read]]) -> None
                     (txn.node,),
                 )
             )
-            state.spoilt = True
+            state.contradicted = True
         first = state.base is None and not state.own
-        version = -1 if state.spoilt else below
+        version = -1 if state.contradicted else below
         reads[mop.key].append(Read(txn.node, value, version, first and mop.key in writes))
-        state.base, state.own = (value, []) if state.spoilt else (value[:below], state.own)
+        state.base, state.own = (value, []) if state.contradicted else (value[:below], state.own)
 
 
 def _list(value: list[Any]) -> str:
@@ -191,7 +191,7 @@ def infer(facts: Facts, graph: Graph, at: ListKey) -> None:
 
 
 def _incompatible(facts: Facts, at: ListKey) -> None:
-    for read, _ in at.strays[:ELLE_EXAMPLES_MAX]:
+    for read, _ in at.divergent[:ELLE_EXAMPLES_MAX]:
         assert at.longest is not None
         a, b = facts.name(read.node), facts.name(at.longest.node)
         text = (
@@ -232,7 +232,7 @@ def _aborted(facts: Facts, at: ListKey) -> None:
                 f"lies below that of {facts.name(above.node)}, which committed"
             )
             facts.found.append(Found("dirty-update", text, (writer.node, above.node)))
-    for read, shared in at.strays:
+    for read, shared in at.divergent:
         for raw in read.value[shared:]:
             writer = facts.writer(at.key, freeze(raw))
             if writer is not None and facts.failed(writer.node) and reported < ELLE_EXAMPLES_MAX:
@@ -320,11 +320,11 @@ def _order_edges(graph: Graph, at: ListKey) -> None:
 
 def _read_edges(facts: Facts, graph: Graph, at: ListKey) -> None:
     below: list[int] = [-1]
-    """Of each length, the place of the last element up to there that some transaction installed."""
+    """For each length, the position of the last element up to there that a transaction installed."""
     for place, writer in enumerate(at.writers):
         below.append(place if writer is not None and writer.final else below[-1])
     above: list[int] = [-1] * (len(at.writers) + 1)
-    """Of each length, the place of the next element with a known writer."""
+    """For each length, the position of the next element with a known writer."""
     for place in range(len(at.writers) - 1, -1, -1):
         above[place] = place if at.writers[place] is not None else above[place + 1]
     for read in at.reads:
@@ -346,7 +346,7 @@ def _read_edges(facts: Facts, graph: Graph, at: ListKey) -> None:
 
 
 def _unread(facts: Facts, graph: Graph, at: ListKey) -> None:
-    """Committed appends nobody saw come after everything anybody saw (rule 4)."""
+    """Order committed appends that were never read after everything that was read (rule 4)."""
     unread = {
         writer.node: element
         for element, writer in facts.writers.get(at.key, {}).items()

@@ -35,13 +35,13 @@ from txndb.limits import ELLE_EXAMPLES_MAX
 
 
 class Touch(msgspec.Struct, frozen=True):
-    """What one committed transaction did to one key."""
+    """The accesses of one committed transaction to one key."""
 
     node: int
     read: bool
     """It read the key before any write of its own."""
     seen: Hashable
-    """What it read then."""
+    """The value of that read."""
     wrote: bool
     value: Hashable
     """The last value it wrote."""
@@ -61,7 +61,7 @@ class RegisterKey:
         self.installed: dict[Hashable, int] = {}
         """Versions of committed transactions, with their writers."""
         self.readers: dict[Hashable, list[int]] = {}
-        """Who read a version before any write of its own."""
+        """The transactions that read each version before any write of their own."""
 
 
 def observe(facts: Facts) -> list[RegisterKey]:
@@ -189,7 +189,7 @@ Pair = tuple[Hashable, Hashable, int, int]
 
 
 def _versions(facts: Facts, at: RegisterKey, assume: tuple[str, ...]) -> Versions:
-    """What comes after each version, as far as it is known: all installed ones, and the initial."""
+    """Return the known successors of each installed version and of the initial one."""
     known: Versions = {}
     _extend(facts, at, known, _follows_reads(at), "")
     for order, pairs in (("process", _process_pairs), ("realtime", _realtime_pairs)):

@@ -119,7 +119,7 @@ def _txn(ops: Sequence[Op], invoked: int | None, completed: int | None) -> Txn |
     if mops is None and invoked is not None:
         mops = _mops(ops[invoked].value)
         if status == "ok" and mops is not None and any(mop.f == "r" for mop in mops):
-            return None  # it read something, and nobody wrote down what
+            return None  # it read something, but the result was not recorded
     if mops is None:
         return None
     at = completed if completed is not None else invoked
