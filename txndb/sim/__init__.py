@@ -1,1 +1,1 @@
-"""The simulated body: virtual time, faulty clocks, networks and disks, and what is done to a cluster on them."""
+"""The simulated environment: virtual time, faulty clocks, networks and disks, and the faults injected into them."""

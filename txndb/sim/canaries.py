@@ -44,7 +44,7 @@ SPLIT: Final = ("split", "split_prepared", "split_writing")
 LOCKING: Final = ("append", "rw", "bank", "counter", "cycle", "g2", "monotonic")
 """Traffic that reads what it then writes."""
 DDL: Final = ("ddl", "schema", "schema_race")
-"""Traffic that changes the catalogue."""
+"""A workload that changes the catalog."""
 READING: Final = ("register", "append", "rw", "multi-register", "set-full", "comments", "sequential")
 """Traffic whose reads must be of now."""
 

@@ -7,7 +7,8 @@ read (a *look*) while the transaction goes on. A slow reader takes its time betw
 transaction, its locks and the rest of the result wait at the node.
 
 Invariants:
-1. Whoever calls `execute` cannot tell: a failed batch refuses statements until COMMIT or ROLLBACK, as a block does.
+1. The caller of `execute` sees no difference: a failed batch refuses statements until COMMIT or ROLLBACK, as a block
+   does.
 2. All rows of a look are those that the query gave, whatever the transaction wrote since, if it commits. An attempt
    that lost may have seen a mixture (rule K4), so it is not judged before.
 """

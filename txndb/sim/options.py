@@ -86,7 +86,7 @@ PAGES_ROWS: Final = (0, 0, 0, 2, 20)
 LONG_TABLES: Final = "unique-ids"
 """This workload's have thousands of rows: in such pages a scan would outlast the versions that it reads."""
 RACE_LEASE_US: Final = 2_000_000
-"""A race lasts as long as a catalogue lease: with longer ones there would be one a run."""
+"""A race lasts as long as a catalog lease: with longer ones there would be one a run."""
 LATER_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "crash": ("kill_leader", "pause_leader", "lose", "half_lost", "clone"),
     "net": ("isolate_first", "isolate_busiest", "clog", "clog_leader", "corrupt"),
@@ -115,7 +115,7 @@ SHORT_LOGS: Final = {
     "keep_bytes": 200,
     "append_bytes_max": 1,
 }
-"""With them whoever was cut off for a second needs a snapshot, and entries are committed one by one."""
+"""With these limits, a node that was cut off for a second needs a snapshot, and entries are committed one by one."""
 UNDISTURBED_EVERY_US: Final = 2_000_000
 """Three elections in a row, which `first_commit` needs, do not take place among faults that come more often."""
 RAFT_WEIGHT: Final = 3

@@ -74,7 +74,7 @@ def load_parts(name: str) -> Parts:
 
 
 class HangError(Exception):
-    """One callback ran for longer than a whole run may take: an endless loop in the brain."""
+    """One callback ran for longer than a whole run may take: an endless loop in the node's core."""
 
 
 def _hang(number: int, frame: object) -> None:

@@ -44,7 +44,7 @@ ONE_IN: Final = 3
 
 @contextmanager
 def scaled(seed: int) -> Iterator[None]:
-    """Run the body at the scale that its seed stands for."""
+    """Run the `with` block at the scale that the seed selects."""
     small = SMALL if seed % ONE_IN == 0 else ()
     pages = PAGES if seed % (2 * ONE_IN) == 0 else ()
     undo = [variant.put() for variant in (*small, *pages, *(PIECES if seed % 2 else ()))]

@@ -453,7 +453,7 @@ class World:
             self.history,
             self._count,
             clients=self.options.clients,
-            # Whoever looks at the healed cluster is patient: a clock that was ahead makes its node wait (rule T2).
+            # A check of the healed cluster waits long, because a clock that was ahead makes its node wait (rule T2).
             timeout_us=self.options.client_timeout_us
             if drawn
             else max(PATIENCE_US, self.options.client_timeout_us),

@@ -11,7 +11,7 @@ Each kind writes and reads in one statement, and each leans on another part of t
 | `Rows` | a list | a row per element under a composite key; the next position is a scan's maximum |
 | `Scattered` | a list | a row per element, found through an index: entries and rows lie apart |
 
-Whoever reads sees integers (None where there is no row), or lists of integers.
+A reader sees integers (None where there is no row), or lists of integers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Comments: whoever sees a comment sees all that were written before it was begun.
+"""Comments: a reader that sees a comment sees all that were written before it was begun.
 
 Writers insert numbered comments into several tables, one transaction each; readers read all tables in one transaction.
 If one comment's insertion ended before another's began, no reader may see the second without the first. Serializability

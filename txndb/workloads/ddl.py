@@ -6,7 +6,7 @@ every other row carries as `g`. `side` is dropped and made anew with two rows of
 (`txndb.workloads.forms`) change to equal values of another form, under indexes. One client does DDL all the time,
 the others read and write, through whatever indexes there are, and at times change the schema as well.
 
-The checker is `txndb.checkers.schema`. Besides, an error that only a wrong catalogue explains is a finding of its
+The checker is `txndb.checkers.schema`. Besides, an error that only a wrong catalog explains is a finding of its
 own: an unknown table or column, a unique violation (values are unique), a unique index that was made over duplicates.
 Beside all that there are foreign keys (`txndb.workloads.kin`), indexes built concurrently (`tags`), partitions
 (`shelves`), and functions, triggers, types and views (`books`).
@@ -138,7 +138,7 @@ class Ddl:
         return self._values
 
     def _dawdling(self, client: SqlClient) -> Callable[[], Awaitable[None]]:
-        """At times a transaction binds the catalogue, then idles until leases have ended; at its first attempt only."""
+        """At times a transaction binds the catalog, then idles until leases have ended; at its first attempt only."""
         idle = [client.rng.random() * DAWDLE_S] if client.rng.random() < 0.1 else []
 
         async def dawdle() -> None:

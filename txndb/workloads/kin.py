@@ -1,7 +1,7 @@
 """Foreign keys under traffic and under DDL: no child is ever seen without its parent.
 
-Two tables beside those of another workload. Parents come and go, children are born to whatever parent, and the
-constraint is made anew at times, in one transaction, with another action.
+Two tables beside those of another workload. Parents come and go, children are inserted for random parents, and the
+constraint is recreated at times, in one transaction, with another action.
 """
 
 from __future__ import annotations

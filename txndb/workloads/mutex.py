@@ -62,7 +62,7 @@ class Mutex:
         await self._acquire(client, key)
 
     async def read_all(self, client: SqlClient) -> None:
-        """Whoever still holds a lock releases it."""
+        """Release the locks that are still held."""
         for key, token in list(self._held.values()):
             await self._release(client, key, token)
         self._held.clear()

@@ -1,4 +1,4 @@
-"""One sequential client without its body: transactions with retries, and honest records of what was answered.
+"""A sequential client, independent of its environment. It retries transactions and records their results.
 
 Who derives from it says how a connection is opened and what time it is: `txndb.sim.clients` in the simulator,
 `txndb.testing.jepsen.client` over the wire. What the history says is the same for both.

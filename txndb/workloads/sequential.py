@@ -1,7 +1,7 @@
 """Sequential: what one client wrote one after another is never seen in another order.
 
 A writer inserts the subkeys 0, 1, 2 … of a key, each in a transaction of its own and each into another table. A reader
-asks for them in reverse, each in a transaction of its own: whoever sees a later subkey must see all earlier ones.
+asks for them in reverse, each in a transaction of its own: a reader that sees a later subkey must see all earlier ones.
 
 Hunts: commits visible at one range before what was acknowledged earlier is visible at another – commit wait left out
 (T3), timestamps above a node's own clock (T2), a new leaseholder that reads below what was committed (L1).

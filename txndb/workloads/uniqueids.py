@@ -1,4 +1,4 @@
-"""Unique ids: numbers that the database gives are given once, whoever asks for them at which node.
+"""Unique ids: the database hands out each number once, to any client at any node.
 
 SERIAL and IDENTITY columns, which are not declared unique so that nothing but the sequence keeps them apart, and
 `nextval` itself. Blocks of numbers are handed to nodes; a node that crashes loses its block, and may not hand out

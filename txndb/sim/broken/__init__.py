@@ -29,7 +29,7 @@ for _part in _PARTS:
 
 @contextmanager
 def without(rules: Iterable[str]) -> Iterator[None]:
-    """Run the body without these rules. It reaches every node of this process: one run at a time."""
+    """Run the `with` block without these rules. This affects every node of the process, so only one run at a time."""
     undo: list[Variant] = []
     try:
         for rule in rules:

@@ -1,4 +1,4 @@
-"""Catalogue leases without one of their rules."""
+"""Catalog leases without one of their rules."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def _ask_nobody(self: NodeLeases, txn: Any, holder: NodeId, row: LeaseRow,
 
 
 async def _wait_for_nobody(self: NodeLeases, *about: Any) -> bool:
-    """D2, D4: nor is whoever uses it."""
+    """D2, D4: nor is a transaction that uses it."""
     return False
 
 

@@ -21,7 +21,7 @@ def _ready_without_fsync(raft: Raft) -> Ready:
 
 
 def _forget_the_vote(raft: Raft) -> HardState:
-    """Without the term too: one that is remembered is enough to refuse whoever asks again."""
+    """Without the term too: one that is remembered is enough to refuse a candidate that asks again."""
     raft._persisted = (raft.term, raft.vote)
     return HardState(raft._last_term, NO_REPLICA, raft.commit)
 
@@ -33,7 +33,7 @@ def _count_the_farthest(raft: Raft) -> dict[ReplicaId, int]:
 
 
 def _lease_by_hope(raft: Raft) -> int:
-    """A lease as long as the leader has not stepped down, whoever has answered it."""
+    """A lease as long as the leader has not stepped down, regardless of which followers answered."""
     if raft.role is not Role.LEADER or raft.commit < raft._term_start or raft.quiesced:
         return 0
     return raft._heartbeat_us + raft.options.election_max_us

@@ -71,7 +71,7 @@ def _open_anew(self: LockTable, txn: api.TxnMeta, token: bytes) -> LockEntry | N
 
 
 def _wound_at_first_only(self: LockTable, request: Waiter) -> bool:
-    """K3: who waits already does not wound whoever got the lock meanwhile."""
+    """K3: a transaction that is already waiting does not wound one that got the lock meanwhile."""
     if not any(waiter is request for waiter in self.waiters()):
         return _settle_conflicts(self, request)
     return any(holder is not request.entry for holder, _ in self._holders(request))

@@ -1,8 +1,8 @@
 """A simulated machine: a disk, an engine and a clock that outlive processes, and the process that runs on it.
 
 `SimHost.start` boots a node as a new incarnation; `kill` ends it (the page cache survives), `power_off` ends it and
-loses unsynced writes. `SimBody` is what the node is given (`txndb.cluster.environment.Body`). The brain comes through a
-factory, so tests can put something simple in its place.
+loses unsynced writes. `SimBody` is what the node is given (`txndb.cluster.environment.Body`). The node's core comes
+through a factory, so tests can put something simple in its place.
 
 Invariants:
 1. At most one incarnation of a host is alive.
@@ -125,7 +125,7 @@ class Brain(Protocol):
 
 
 class Parts(msgspec.Struct, frozen=True):
-    """What machines are put together from: the brain under test, their disks and engines."""
+    """The parts of simulated machines: the core under test, and their disks and storage engines."""
 
     open_brain: Callable[[SimBody], Awaitable[Brain]]
     new_disk: Callable[[Random], SimDisk] = SimDisk
@@ -351,7 +351,7 @@ class SimHost:
             for hang_up in watchers.values():
                 hang_up()
             await _forwarded(incarnation, brain.close)
-        except (TxndbError, OSError) as error:  # a disk that failed is met by whoever closes
+        except (TxndbError, OSError) as error:  # a disk that failed raises its error on close
             if incarnation is self.incarnation:
                 self.fatal(error)
         finally:

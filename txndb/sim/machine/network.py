@@ -18,7 +18,7 @@ Invariants:
    ones; a snapshot's header and chunks reach the receiver damaged, who must find out by itself.
 
 What it does not do: limit bandwidth (slow links multiply the delay, clogged ones hold everything back until they are
-free). Faults are applied by `txndb.sim.nemesis`; the brain sees only `txndb.cluster.environment.Transport`.
+free). Faults are applied by `txndb.sim.nemesis`; the node's core sees only `txndb.cluster.environment.Transport`.
 """
 
 from __future__ import annotations
@@ -149,7 +149,7 @@ class Network:
                     self.break_connection(connection, abrupt=True)
 
     def heal(self, options: NetworkOptions) -> None:
-        """Every link works, with the given manners from now on. Connections begin anew where a frame is still on its
+        """Every link works, with the given behavior from now on. Connections are reopened where a frame is still on its
         way over a link that was slow: all others would have to wait behind it."""
         self._blocked.clear()
         self._slow.clear()

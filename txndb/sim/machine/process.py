@@ -1,4 +1,4 @@
-"""The real node as the brain of a simulated machine."""
+"""The real node as the core of a simulated machine."""
 
 from __future__ import annotations
 

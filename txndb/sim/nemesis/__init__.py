@@ -1,10 +1,10 @@
 """The nemesis: applies the seed's faults to the world, one after another and over each other, and undoes them.
 
-Every fault is a function of the catalogue: it does its harm, waits, and heals what it did. Faults overlap, since each
-runs as a task of its own, and each has a stream of chance of its own, so that leaving one out changes no other.
-Afterwards `heal` leaves nothing broken but what is gone for good.
+Every fault is a function that does its damage, waits, and repairs it. Faults overlap, since each runs as a task of its
+own, and each has a random stream of its own, so that leaving one out changes no other. Afterwards `heal` leaves nothing
+broken but what is gone for good.
 
-`scene` is what faults act upon; `processes`, `links`, `elections`, `disks` and `clocks` are the catalogue, by subject.
+`scene` is what faults act upon; `processes`, `links`, `elections`, `disks` and `clocks` hold the faults, by subject.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ async def short_reigns(scene: Scene) -> None:
 
 async def first_commit(scene: Scene) -> None:
     """The Raft paper's Figure 8: nobody hears two leaders of a range from their elections on, nor the third one from
-    its first commit on. What that one has committed, whoever leads next must have."""
+    its first commit on. What that one has committed, the next leader must have."""
     range_id = _any_range(scene)
     silent: list[Link] = []
     term = 0
@@ -63,8 +63,8 @@ async def first_commit(scene: Scene) -> None:
 
 
 async def voters_restart(scene: Scene) -> None:
-    """A leader falls silent. So does the next one as it is elected, and whoever may have voted for it is killed and
-    starts again at once."""
+    """A leader falls silent. So does the next one as it is elected, and every node that may have voted for it is killed
+    and starts again at once."""
     range_id = _any_range(scene)
     first = await _next_reign(scene, range_id, 0)
     if first is None:
@@ -137,7 +137,7 @@ async def _next_heir(scene: Scene) -> tuple[SimHost, int, int] | None:
 
 
 def _silence(scene: Scene, host: SimHost, range_id: int, term: int, before: list[Link]) -> list[Link]:
-    """Nobody hears a leader any more, and everybody hears whoever was silent before; the links that are blocked now."""
+    """Drop a leader's messages and unblock the node that was silenced before. Return the links that are now blocked."""
     scene.note(f"n{host.machine}, leader of range {range_id} in term {term}, is not heard any more")
     silent = _from(scene, host)
     scene.network.block(silent)

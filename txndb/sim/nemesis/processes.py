@@ -126,8 +126,8 @@ async def power_torn(scene: Scene) -> None:
 
 
 async def power_in_install(scene: Scene) -> None:
-    """A machine is cut off until the others' logs begin after what it has. Whoever is sent a snapshot next loses power
-    while it is installed: the engine may hold it already, and the log still what was before (rule P4)."""
+    """A machine is cut off until the others' logs begin after what it has. The node that is sent a snapshot next loses
+    power while it is installed: the engine may hold it already, and the log still what was before (rule P4)."""
     await links.cut_off(scene, scene.any_host())
     end_us = scene.loop.now_us + _INSTALL_US
     while scene.loop.now_us < end_us:

@@ -30,7 +30,7 @@ class Scene:
         self.rng = rng
 
     def with_chance(self, rng: Random) -> Scene:
-        """The same world for another fault."""
+        """Return a scene on the same world for another fault."""
         return Scene(self.loop, self.hosts, self.network, self.options, rng)
 
     def note(self, text: str) -> None:

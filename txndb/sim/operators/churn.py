@@ -73,7 +73,7 @@ async def move(node: Node, rng: Random) -> None:
 
 
 async def merge(node: Node, rng: Random) -> None:
-    """A border that may go again: one that is there, or a new one."""
+    """Return a range boundary that may be removed again: an existing one, or a new one."""
     ranges = node.cache.descriptors()
     fixed = [one.start for one in ranges if one.start and not one.loose]
     if fixed and rng.random() < 0.5:

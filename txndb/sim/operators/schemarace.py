@@ -1,8 +1,8 @@
 """Two changes of one table at once, from two gateways, one of which is away in between: neither undoes the other.
 
 While all nodes reach each other, a DDL that commits finds the others: it wounds those that are younger and waits for
-those that are older (rule D2). Only a node that is away past the end of its catalogue lease, paused or cut off, is
-waited for no longer. Its own DDL, bound against what the catalogue was, goes on as if nothing had happened, and must
+those that are older (rule D2). Only a node that is away past the end of its catalog lease, paused or cut off, is
+waited for no longer. Its own DDL, bound against what the catalog was, goes on as if nothing had happened, and must
 notice (rule D2); so must its lease, which is taken anew for another version than the one its users have (rule D3).
 
 Columns of its own (`raced_…`) are added and never dropped: at rest, `check` asks for each that was acknowledged, and
@@ -106,7 +106,7 @@ class SchemaRace:
             self._trace.note(loop.now_us, f"n{host.machine} is back amid DDL")
 
     async def _first(self, table: str, early: SimConnection, away_s: float) -> None:
-        """The change of whoever is not away."""
+        """The schema change of the node that stays reachable."""
         try:
             async with asyncio.timeout(away_s):
                 await self._commit((table, self._column("early")), early, self._add(table, "early"))

@@ -12,7 +12,7 @@ _RECHECK_S: Final = 0.05
 
 
 class Moment:
-    """Something that happens again and again inside the nodes, and whoever waits for its next time."""
+    """A recurring event inside the nodes, and the tasks that wait for its next occurrence."""
 
     def __init__(self) -> None:
         self._waiting: list[asyncio.Future[None]] = []
