@@ -1,4 +1,4 @@
-"""Connections for asyncio: a `ProtocolSession` for tasks. One at a time talks, the others wait for it."""
+"""Connections for asyncio. Tasks take turns using the connection's `ProtocolSession`."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ T = TypeVar("T")
 
 
 class Connection(ConnectionState):
-    """Made by `connect`. Its methods mean what those of `txndb.Connection` mean."""
+    """A connection that `connect` returns. Its methods work like those of `txndb.Connection`."""
 
     def __init__(self, dialogue: ProtocolSession) -> None:
         super().__init__(dialogue)
         self._lock = asyncio.Lock()
 
     async def in_turn(self, steps: Steps[T]) -> T:
-        """Run steps of the dialogue when no other task does."""
+        """Run a coroutine of the protocol session once no other task is using the session."""
         try:
             async with self._lock:
                 return await steps
         finally:
-            steps.close()  # they have not begun if the task was cancelled before its turn
+            steps.close()  # The coroutine has not started if the task was cancelled before its turn.
 
     def cursor(self) -> Cursor:
         self.must_be_open()
@@ -80,7 +80,7 @@ class Connection(ConnectionState):
         return await self.in_turn(self._dialogue.copy_in(sql, chunks_of(chunks)))
 
     async def copy_out(self, sql: str) -> AsyncGenerator[bytes, None]:
-        # The turn is not kept between pieces: a reader that breaks off would wait for itself.
+        # The lock is released between chunks, or a reader that stops early would deadlock with itself.
         copy = await self.in_turn(self._dialogue.begin_copy_out(sql))
         try:
             while (data := await self.in_turn(self._dialogue.copied(copy))) is not None:

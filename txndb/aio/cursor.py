@@ -11,7 +11,7 @@ from txndb.client.wire import Answer
 
 
 class Runs(Owner, Protocol):
-    """The connection of a cursor."""
+    """The interface that a cursor needs from its connection."""
 
     async def run(self, sql: str, parameters: Parameters | None) -> list[Answer]: ...
     async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]: ...
@@ -21,7 +21,7 @@ class Runs(Owner, Protocol):
 
 
 class Cursor(Results[Runs]):
-    """Made by `Connection.cursor`. Cursors of one connection share its transaction."""
+    """A cursor that `Connection.cursor` returns. Cursors of one connection share its transaction."""
 
     async def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
         self._forget()

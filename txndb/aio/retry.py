@@ -1,4 +1,4 @@
-"""Replaying a transaction that lost, by the rules of `txndb.client.retry`."""
+"""Transaction retries for asyncio, by the rules of `txndb.client.retry`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def run_transaction(
 def transaction(
     fn: Callable[Concatenate[Connection, P], Awaitable[T]],
 ) -> Callable[Concatenate[Connection, P], Steps[T]]:
-    """Decorator: a coroutine function whose first argument is a connection becomes a transaction that is replayed."""
+    """Decorate a coroutine function whose first argument is a connection, so that it runs as a retried transaction."""
 
     @functools.wraps(fn)
     async def run(conn: Connection, /, *args: P.args, **kwargs: P.kwargs) -> T:

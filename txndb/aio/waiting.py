@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class _Wait:
-    """For the events of one socket."""
+    """A wait for the events of one socket."""
 
     def __init__(self, descriptor: int, events: int, timeout_s: float | None) -> None:
         loop = asyncio.get_running_loop()
@@ -32,7 +32,8 @@ class _Wait:
             loop.add_writer(descriptor, self.end, select.POLLOUT)
 
     def end(self, events: int) -> None:
-        """Only the first time: later the descriptor may be another socket's."""
+        """End the wait. Only the first call has an effect, because the descriptor may later belong to another
+        socket."""
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is None:
             return
@@ -47,7 +48,7 @@ class _Wait:
 
 
 class Suspending:
-    """The `Waiter` of a task."""
+    """The `Waiter` that suspends an asyncio task."""
 
     blocks = False
     interrupts: tuple[type[BaseException], ...] = (asyncio.CancelledError,)
@@ -65,7 +66,7 @@ class Suspending:
             self._waits.pop(sock).end(0)
 
     async def call(self, make: Callable[[], T], discard: Callable[[T], object]) -> T:
-        # A thread for each: in the loop's pool, connections to a dead host would queue up behind each other.
+        # Each call gets its own thread. In the loop's pool, connections to a dead host would queue behind each other.
         threads = ThreadPoolExecutor(1, "txndb-aio")
         made = threads.submit(make)
         try:

@@ -1,6 +1,6 @@
-"""The PEP 249 driver: `connect`, exceptions, type objects, `run_transaction`. It speaks pgwire and knows no internals.
+"""The PEP 249 driver: `connect`, exceptions, type objects and `run_transaction`. It uses only pgwire.
 
-A database in this process is reached through one door, `txndb.server.embedded`, and spoken to like any other.
+An in-process database is opened through `txndb.server.embedded`, and then used like any other.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""PEP 249 connections: a `ProtocolSession` for threads. One at a time talks, the others wait for it (threadsafety
-2)."""
+"""PEP 249 connections. Threads take turns using the connection's `ProtocolSession` (threadsafety 2)."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ T = TypeVar("T")
 
 
 class ConnectionState:
-    """What a connection of either driver tells without waiting."""
+    """The non-blocking members that the connections of both drivers share."""
 
     Warning = errors.Warning
     Error = errors.Error
@@ -40,16 +39,16 @@ class ConnectionState:
     def __init__(self, dialogue: ProtocolSession) -> None:
         self._dialogue = dialogue
         self.replaying = threading.Lock()
-        """Held by `run_transaction`."""
+        """`run_transaction` holds this lock while it runs."""
 
     @property
     def closed(self) -> bool:
-        """`close` was called."""
+        """Whether `close` was called."""
         return self._dialogue.closed
 
     @property
     def autocommit(self) -> bool:
-        """Each statement commits on its own."""
+        """Whether each statement commits on its own."""
         return self._dialogue.autocommit
 
     @autocommit.setter
@@ -60,22 +59,22 @@ class ConnectionState:
 
     @property
     def status(self) -> str:
-        """What the server said last: "I" idle, "T" in a transaction, "E" in a failed one."""
+        """The transaction status: "I" idle, "T" in a transaction, "E" in a failed one."""
         return self._dialogue.status
 
     @property
     def lost(self) -> bool:
-        """The server was lost in the middle of a transaction; `rollback` starts afresh."""
+        """Whether the server was lost in the middle of a transaction. `rollback` clears this state."""
         return self._dialogue.lost
 
     @property
     def in_transaction(self) -> bool:
-        """A transaction is open, failed or not."""
+        """Whether a transaction is open, failed or not."""
         return self.status != "I"
 
     @property
     def where(self) -> str:
-        """user@host:port/database of the conversation, or user@embedded/database."""
+        """The current server, as user@host:port/database or user@embedded/database."""
         return self._dialogue.dialer.where
 
     @property
@@ -85,22 +84,22 @@ class ConnectionState:
 
     @property
     def notices(self) -> list[str]:
-        """The server's notices since last asked, "SEVERITY:  text"."""
+        """The server's notices since the last access, each as "SEVERITY:  text"."""
         kept, self._dialogue.wire.notices = self._dialogue.wire.notices, []
         return [f"{fields.get('S', 'NOTICE')}:  {fields.get('M', '')}" for fields in kept]
 
     @property
     def loaders(self) -> Loaders:
-        """How this connection makes Python values of results."""
+        """The converters from result values to Python values for this connection."""
         return self._dialogue.loaders
 
     def must_be_open(self) -> None:
-        """Raise when `close` was called."""
+        """Raise `InterfaceError` if `close` was called."""
         self._dialogue.must_be_open()
 
 
 class Connection(ConnectionState):
-    """Made by `connect`."""
+    """A PEP 249 connection, which `connect` returns."""
 
     def __init__(
         self,
@@ -110,7 +109,7 @@ class Connection(ConnectionState):
         autocommit: bool = False,
         settings: dict[str, str] | None = None,
     ) -> None:
-        """Over a dialogue that is open, or a new one that the keywords describe."""
+        """Wrap an open protocol session, or open one through a dialer with the keyword arguments."""
         if not isinstance(dialer, ProtocolSession):
             dialer = finish(
                 ProtocolSession.open(dialer, BLOCKING, ConnectOptions(paramstyle, autocommit, settings or {}))
@@ -123,12 +122,12 @@ class Connection(ConnectionState):
             return finish(steps)
 
     def cursor(self) -> Cursor:
-        """A new cursor."""
+        """Return a new cursor."""
         self.must_be_open()
         return Cursor(self)
 
     def execute(self, sql: str, parameters: Parameters | None = None) -> Cursor:
-        """Shorthand: a new cursor that has executed the statement."""
+        """Execute the statement on a new cursor and return that cursor."""
         cursor = self.cursor()
         cursor.execute(sql, parameters)
         return cursor
@@ -145,19 +144,19 @@ class Connection(ConnectionState):
         self._in_turn(self._dialogue.rollback())
 
     def close(self) -> None:
-        """Leave; an open transaction is rolled back. Closing twice is allowed, anything else after it is an error."""
+        """Close the connection and roll back an open transaction. After that, any call but `close` is an error."""
         finish(self._dialogue.close())
 
     def cancel(self) -> None:
-        """From another thread: end the running statement with 57014."""
+        """Cancel the running statement with 57014. Call this from another thread."""
         finish(self._dialogue.cancel())
 
     def clone(self, *, database: str = "", user: str = "") -> Connection:
-        """Another connection to the same place, also in memory; to the same database unless one is named."""
+        """Open another connection to the same cluster or embedded node, by default with the same database and user."""
         return Connection(finish(self._dialogue.clone(database, user)))
 
     def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
-        """What NOTIFY has sent since last asked. Waits so many seconds for the first one; None: for ever."""
+        """Return the notifications since the last call, waiting `timeout` seconds (None: forever) for the first."""
         return self._in_turn(self._dialogue.notifications(timeout))
 
     def __enter__(self) -> Self:
@@ -171,19 +170,19 @@ class Connection(ConnectionState):
         self._in_turn(self._dialogue.end(commit=kind is None))
 
     def run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
-        """Run a statement, or without parameters several, and give all answers; what cursors are made of."""
+        """Run a statement (or several, if there are no parameters) and return all raw results. Cursors use this."""
         return self._in_turn(self._dialogue.run(sql, parameters))
 
     def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
-        """One statement for many rows, all or nothing, committed when autocommit says so."""
+        """Run a statement atomically for all rows of parameters, and commit if autocommit is on."""
         return self._in_turn(self._dialogue.run_many(sql, rows))
 
     def copy_in(self, sql: str, chunks: Iterable[bytes]) -> str:
-        """COPY … FROM STDIN with the chunks as its data; the command tag."""
+        """Run COPY … FROM STDIN with the chunks as its data, and return the command tag."""
         return self._in_turn(self._dialogue.copy_in(sql, chunks_of(chunks)))
 
     def copy_out(self, sql: str) -> Iterator[bytes]:
-        """COPY … TO STDOUT: its data piece by piece."""
+        """Run COPY … TO STDOUT and yield its data in chunks."""
         with self._lock:
             copy = finish(self._dialogue.begin_copy_out(sql))
             try:
@@ -206,9 +205,9 @@ def connect(
 ) -> Connection:
     """Open a connection.
 
-    `target`: None or ":memory:" – a database in this process's memory, gone with the last connection to it; a path – a
-    database in this process kept in that directory; `txndb://[user@]host[:port][,host[:port]…]/database` – a cluster,
-    where the next host takes over when one fails. `options` are session parameters, as {"statement_timeout": "5s"}.
+    `target` is None or ":memory:" for an in-memory database, which ends with its last connection; a path for an
+    embedded database in that directory; or `txndb://[user@]host[:port][,host[:port]…]/database` for a cluster, where
+    the next host takes over when one fails. `options` are session parameters, such as {"statement_timeout": "5s"}.
     """
     where, manner = read_arguments(
         target, paramstyle, autocommit, user, password, database, application_name, options

@@ -12,7 +12,7 @@ from txndb.client.wire import Answer
 
 
 class Runs(Owner, Protocol):
-    """The connection of a cursor."""
+    """The interface that a cursor needs from its connection."""
 
     def run(self, sql: str, parameters: Parameters | None) -> list[Answer]: ...
     def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]: ...
@@ -22,7 +22,7 @@ class Runs(Owner, Protocol):
 
 
 class Cursor(Results[Runs]):
-    """Made by `Connection.cursor`. Cursors of one connection share its transaction."""
+    """A cursor that `Connection.cursor` returns. Cursors of one connection share its transaction."""
 
     def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
         """Run a statement; without parameters it may be several, whose results `nextset` walks through."""
@@ -54,7 +54,7 @@ class Cursor(Results[Runs]):
         return self._all()
 
     def fetch_text(self) -> list[tuple[str | None, ...]]:
-        """The remaining rows as the server wrote them, NULL as None: for showing, not for computing."""
+        """Return the remaining rows in the server's text format, for display. NULL is None."""
         return self._texts()
 
     def fetch_arrow_table(self) -> Any:
@@ -66,7 +66,7 @@ class Cursor(Results[Runs]):
         return self._data_frame()
 
     def close(self) -> None:
-        """Give up the cursor; using it afterwards is an error."""
+        """Close the cursor. Using it afterwards is an error."""
         self._close()
 
     def __iter__(self) -> Iterator[Row]:

@@ -1,7 +1,7 @@
-"""Results as tables of Arrow and data frames of pandas, which are imported when they are asked for.
+"""Converts results to Arrow tables and pandas data frames. The libraries are imported on first use.
 
 A column's type follows from its SQL type, so an empty result has it too. No value is rounded: NUMERIC stays decimal,
-and whole numbers stay whole beside NULL.
+and integers stay integers in a column with NULLs.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def _values(rows: RawRows, at: int, load: Load) -> list[Any]:
 
 
 def data_frame(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders: Loaders) -> Any:
-    """A `pandas.DataFrame` of the rows, which are not taken if pandas is missing."""
+    """Return the rows as a `pandas.DataFrame`. They are not consumed if pandas is missing."""
     pandas = _library("pandas", "pandas")
     rows = take()
     series = {}
@@ -56,7 +56,7 @@ def data_frame(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders
 
 
 def arrow_table(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders: Loaders) -> Any:
-    """A `pyarrow.Table` of the rows, which are not taken if pyarrow is missing."""
+    """Return the rows as a `pyarrow.Table`. They are not consumed if pyarrow is missing."""
     arrow = _library("pyarrow", "arrow")
     rows = take()
     arrays = []
@@ -80,7 +80,7 @@ def _arrow_array(arrow: Any, column: Column, element: int | None, rows: RawRows,
 
 
 def _leaves(values: list[Any]) -> tuple[list[Any], int]:
-    """What is not NULL at the bottom of nested lists, and how deep that is."""
+    """Return the non-NULL elements of nested lists, and the nesting depth."""
     present = [value for value in values if value is not None]
     kinds = {type(value) is list for value in present}
     if True not in kinds:
@@ -111,7 +111,8 @@ def _arrow_type(arrow: Any, oid: int) -> Any:
 
 
 def _decimal_type(arrow: Any, typmod: int, numbers: list[Any]) -> Any:
-    """The declared precision and scale where Arrow has them, or else what the numbers need."""
+    """Return a decimal type with the declared precision and scale if Arrow supports them, or one that fits the
+    values."""
     if not all(number.is_finite() for number in numbers):
         raise ValueError("its decimals have neither NaN nor infinity")
     precision, scale = precision_and_scale(typmod)

@@ -1,8 +1,8 @@
-"""Opening conversations: over TCP to the first host of a target that answers, or to a node inside this process.
+"""Opens connections, over TCP to the first host of a target that answers, or to a node inside this process.
 
-Hosts are tried in order. A program stays where it is until that host fails, which is then the last to be tried.
-An embedded node is shared by all connections to the same directory in this process (which holds the lock on its files)
-and by `Connection.clone`; it closes with the last of them.
+Hosts are tried in order. A connection stays with its host until that fails, and then tries that host last. All
+connections to one directory in this process, and those from `Connection.clone`, share an embedded node, which holds the
+lock on its files. The node stops when the last of them closes.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from txndb.tls.tunnel import reason_of
 
 APPLICATION_NAME: Final = "txndb"
 _REFUSALS_PASSED: Final = frozenset(("57P03", "57P01", "53300"))
-"""A host that says this is alive but not for us now: the next one may do."""
+"""A host that returns one of these is alive but not accepting connections, so the next host is tried."""
 
 _UNFIT: Final = {
     "read-write": ("default_transaction_read_only", "in_hot_standby"),
     "primary": ("in_hot_standby",),
 }
-"""By `target_session_attrs`: the reported parameters of which none may be on."""
+"""For each value of `target_session_attrs`, the reported parameters that must not be on."""
 _OPPOSITES: Final = {"read-only": "read-write", "standby": "primary"}
 
 
@@ -43,7 +43,7 @@ def _fits(wanted: str, reported: dict[str, str]) -> bool:
 
 
 def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
-    """A connection to one host; one that begins with a slash is the directory of a Unix socket."""
+    """Connect to one host. A host that begins with a slash is the directory of a Unix socket."""
     host, port = address
     with ExitStack() as on_failure:
         if host.startswith("/"):
@@ -79,14 +79,14 @@ def _tune(sock: socket.socket, target: Target) -> None:
 
 
 class EmbeddedNode(Protocol):
-    """What `txndb.server.embedded.open_embedded` gives."""
+    """The interface of the node that `txndb.server.embedded.open_embedded` returns."""
 
     def connect(self) -> socket.socket: ...
     def close(self) -> None: ...
 
 
 class Dialer(Protocol):
-    """Where a connection gets its conversations from."""
+    """Opens the pgwire connections of a `ProtocolSession`."""
 
     @property
     def where(self) -> str: ...
@@ -96,7 +96,7 @@ class Dialer(Protocol):
 
 
 class TcpDialer:
-    """Conversations with the hosts of a URL."""
+    """A dialer for the hosts of a URL."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
@@ -105,12 +105,12 @@ class TcpDialer:
 
     @property
     def where(self) -> str:
-        """user@host:port/database of the host in use."""
+        """The host in use, as user@host:port/database."""
         host, port = self._target.hosts[self._first]
         return f"{self._target.user}@{host}:{port}/{self._target.database}"
 
     async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
-        """A started conversation with the first host that answers; the last refusal when none does."""
+        """Log in to the first host that answers. If none does, raise the last error."""
         hosts = self._target.hosts
         failure: Error | None = None
         for offset in range(len(hosts)):
@@ -131,7 +131,7 @@ class TcpDialer:
         raise failure
 
     async def _open_host(self, index: int, settings: dict[str, str], waiter: Waiter) -> Wire:
-        """`allow` and `prefer` have a second way, for when the handshake or the server's rules fail the first."""
+        """Log in to one host. sslmode `allow` and `prefer` try again in the other mode if TLS or pg_hba.conf fails."""
         first, *second = self._target.protection.attempts
         try:
             return await self._log_in(index, first, settings, waiter)
@@ -163,14 +163,14 @@ class TcpDialer:
         return wire
 
     def share(self, database: str = "", user: str = "") -> TcpDialer:
-        """For another connection to the same cluster."""
+        """Return a dialer for another connection to the same cluster."""
         made = TcpDialer(self._target.entered_as(database, user))
         if not self._target.shuffled:
             made._first = self._first
         return made
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because this dialer holds no resources."""
 
 
 class _Shared:
@@ -183,9 +183,9 @@ class _Shared:
 
 
 class EmbeddedDialer:
-    """Conversations with a node inside this process."""
+    """A dialer for a node inside this process."""
 
-    # The one process-wide table: a directory is locked by the process, so its node must be found again.
+    # This table is process-wide because a process locks a directory once, so its node must be shared.
     _open_paths: Final[dict[str, _Shared]] = {}
     _lock: Final = threading.Lock()
 
@@ -210,11 +210,11 @@ class EmbeddedDialer:
 
     @property
     def where(self) -> str:
-        """user@embedded/database."""
+        """The node, as user@embedded/database."""
         return f"{self._target.user}@embedded/{self._target.database}"
 
     async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
-        """A started conversation with the node."""
+        """Log in to the node."""
         shared = self._shared
         if shared is None:
             raise lost("the connection is closed", "08003")
@@ -229,11 +229,11 @@ class EmbeddedDialer:
         return wire
 
     def share(self, database: str = "", user: str = "") -> EmbeddedDialer:
-        """For another connection to the same node."""
+        """Return a dialer for another connection to the same node."""
         return EmbeddedDialer(self._target.entered_as(database, user), self._shared)
 
     def close(self) -> None:
-        """Let go of the node; the last one closes it."""
+        """Release the node, and stop it if no other connection uses it."""
         with self._lock:
             shared, self._shared = self._shared, None
             if shared is None:
@@ -247,5 +247,5 @@ class EmbeddedDialer:
 
 
 def dialer_for(target: Target) -> Dialer:
-    """The dialer a target asks for."""
+    """Return the right kind of dialer for a target."""
     return EmbeddedDialer(target) if target.embedded else TcpDialer(target)

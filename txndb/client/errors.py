@@ -34,7 +34,7 @@ class Error(Exception):
 
     @property
     def retryable(self) -> bool:
-        """Nothing of the transaction happened and replaying it may succeed."""
+        """Whether the transaction had no effect and a retry may succeed."""
         return self.sqlstate in RETRYABLE
 
 
@@ -43,7 +43,7 @@ class InterfaceError(Error):
 
 
 class DatabaseError(Error):
-    """The database refused."""
+    """The database reported an error."""
 
 
 class DataError(DatabaseError):
@@ -51,11 +51,11 @@ class DataError(DatabaseError):
 
 
 class OperationalError(DatabaseError):
-    """The database's operation, not the program, is the cause: lost connection, limits, shutdown, retry."""
+    """The error is operational, not a fault of the program: a lost connection, a limit, a shutdown or a conflict."""
 
 
 class TransactionRetryError(OperationalError):
-    """40001: the transaction lost against another one and should be replayed (`run_transaction` does)."""
+    """40001: the transaction conflicted with another one and should be retried, as `run_transaction` does."""
 
 
 class IntegrityError(DatabaseError):
@@ -71,7 +71,7 @@ class ProgrammingError(DatabaseError):
 
 
 class NotSupportedError(DatabaseError):
-    """The database does not do this."""
+    """The database does not support this feature."""
 
 
 RETRYABLE: Final = frozenset(("40001", "40P01", "57P03"))
@@ -108,7 +108,7 @@ _BY_CLASS: Final[dict[str, type[DatabaseError]]] = {
 
 
 def from_node(error: TxndbError) -> DatabaseError:
-    """The exception for an error that a node in this process raised before any conversation."""
+    """Return the exception for an error that an embedded node raised before a connection existed."""
     fields = {"C": error.code, "M": error.message, "D": error.detail, "H": error.hint, "S": "FATAL"}
     return from_fields({code: text for code, text in fields.items() if text})
 
@@ -129,11 +129,11 @@ def from_fields(fields: dict[str, str]) -> DatabaseError:
 
 
 def lost(message: str, sqlstate: str = "08006") -> OperationalError:
-    """The connection is gone."""
+    """Return the error for a lost connection."""
     return OperationalError(message, sqlstate=sqlstate)
 
 
 def unknown_outcome(error: OperationalError) -> OperationalError:
-    """The error for a COMMIT whose answer was lost with the connection."""
+    """Return the error for a COMMIT whose response was lost with the connection."""
     unknown = "the connection was lost during COMMIT: committed or not is unknown"
     return OperationalError(unknown, sqlstate="08007", detail=error.message)

@@ -1,6 +1,6 @@
-"""libpq's connection parameters: which there are, and which of their values this driver can honour.
+"""libpq's connection parameters, and the values of each that this driver supports.
 
-A demand for protection that it cannot give is refused, never passed over. Any other name is a setting of the session.
+A security requirement that the driver cannot meet is refused, never ignored. Any other name is a session setting.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ KEYWORDS: Final = frozenset((*_NUMBERS, *_TEXTS, *_CHOICES, *_WITHOUT_EFFECT, *_
 
 
 def must_be_honoured(name: str, value: str) -> None:
-    """`InterfaceError` for a parameter that is wrong, or asks for what the driver cannot do."""
+    """Raise `InterfaceError` if a parameter is invalid or asks for something that the driver does not support."""
     if name in _REFUSED:
         raise InterfaceError(f"the connection parameter {name} is not supported")
     if name in _CHOICES and value not in _CHOICES[name]:

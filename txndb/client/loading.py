@@ -1,6 +1,6 @@
-"""Results, which arrive as text, to Python values, by type OID. A type that Python has nothing for stays a str.
+"""Converts result values from text to Python values, by type OID. A type without a Python equivalent stays a str.
 
-What no value of the Python type means, as the year 10000 or infinity, raises DataError when it is fetched.
+A value that the Python type cannot represent, such as the year 10000 or infinity, raises DataError when it is fetched.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _INTERVAL: Final = re.compile(
 
 
 def interval_parts(raw: bytes) -> tuple[int, int, int]:
-    """Months, days and microseconds."""
+    """Parse an interval into months, days and microseconds."""
     found = _INTERVAL.match(raw.decode())
     if found is None:
         raise DataError(f"{raw.decode()} is not an interval in the style postgres", sqlstate="22015")
@@ -97,7 +97,7 @@ _ARRAY_TOKEN: Final = re.compile(r'[{},]|"((?:[^"\\]|\\.)*)"|[^{},"]+')
 
 
 def load_array(element: Load) -> Callable[[bytes], list[Any]]:
-    """For arrays of any dimensions, as nested lists; lower bounds are left out."""
+    """Return a loader that turns arrays of any dimensions into nested lists, without their lower bounds."""
 
     def load(raw: bytes) -> list[Any]:
         root: list[Any] = []
@@ -156,12 +156,12 @@ def loader(type_oid: int) -> Load:
 
 
 def precision_and_scale(typmod: int) -> tuple[int, int]:
-    """Of a NUMERIC(p, s); the scale has eleven bits and a sign."""
+    """Decode the type modifier of NUMERIC(p, s). The scale is a signed 11-bit number."""
     return (typmod - 4) >> 16 & 0xFFFF, (((typmod - 4) & 0x7FF) ^ 0x400) - 0x400
 
 
 class Loaders:
-    """Those of one connection: the built-in ones, the program's own, and those for arrays of the database's types."""
+    """A connection's loaders: built-in ones, those that the program registers, and those for user-defined arrays."""
 
     def __init__(self) -> None:
         self._known = dict(_LOADERS)
@@ -173,16 +173,16 @@ class Loaders:
         return self._known.get(type_oid) or self._failed.get(type_oid, bytes.decode)
 
     def element_of(self, type_oid: int) -> int | None:
-        """Of an array type, the type of its elements."""
+        """Return the element type of an array type, or None."""
         return self._elements.get(type_oid)
 
     def register(self, type_oid: int, load: Load) -> None:
-        """Make values of a type with `load` from now on, in arrays too."""
+        """Convert values of a type with `load` from now on, also inside arrays."""
         self._known[type_oid] = load
         self._known |= {array: load_array(load) for array, oid in self._elements.items() if oid == type_oid}
 
     def unknown_in(self, answer: Answer) -> list[int]:
-        """The types that the server must be asked about: those that are new, and whose text may be an array's."""
+        """Return the result's types that must be looked up: those that are unknown and whose text may be an array."""
         return [
             column.type_oid
             for at, column in enumerate(answer.columns or ())
@@ -191,7 +191,7 @@ class Loaders:
         ]
 
     async def learn(self, oids: list[int], ask: Callable[[str], Awaitable[Answer]]) -> None:
-        """Find out from the catalogue which of the types are arrays, and of what."""
+        """Look up in the catalog which of the types are arrays, and their element types."""
 
         async def number(column: str, oid: int, condition: str = "true") -> int:
             rows = (
@@ -208,7 +208,7 @@ class Loaders:
             self._known[oid] = load_array(self.of(element)) if element else bytes.decode
 
     def fail(self, oids: list[int], error: Error) -> None:
-        """They could not be learnt: until they are, fetching one of their values raises."""
+        """Record that the lookup of these types failed. Until one succeeds, fetching their values raises."""
 
         def refuse(raw: bytes) -> None:
             raise InterfaceError(

@@ -1,4 +1,4 @@
-"""How the built-in types belong together, by their OIDs, which are the same in every database."""
+"""The OIDs of built-in range and array types, which are the same in every database."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ RANGES: Final = {
     1114: (3908, 4533),  # timestamp
     1184: (3910, 4534),  # timestamptz
 }
-"""By the type of the bounds: the range and the multirange."""
+"""Maps an element type to its range type and multirange type."""
 
 ARRAY_OF: Final = {
     **{16: 1000, 17: 1001, 2950: 2951},  # boolean, bytea, uuid
@@ -24,4 +24,4 @@ ARRAY_OF: Final = {
     **{114: 199, 3802: 3807, 650: 651, 869: 1041, 1560: 1561, 1562: 1563},  # JSON, networks, bits
     **{single: single + 1 for single, _ in RANGES.values()},
 }
-"""Other arrays are looked up in the catalogue."""
+"""Maps an element type to its array type. Other arrays are looked up in the catalog."""

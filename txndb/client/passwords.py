@@ -1,4 +1,4 @@
-"""Answering a server that asks for a password: in clear, by MD5, or by SCRAM-SHA-256 (RFC 5802, RFC 7677)."""
+"""Password authentication of the client: clear text, MD5 or SCRAM-SHA-256 (RFC 5802, RFC 7677)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _unbound() -> OperationalError:
 
 
 class Login:
-    """One attempt to log in. `end_point`: what TLS offers to bind it to; `binding`: the parameter `channel_binding`."""
+    """One login attempt. `end_point` is TLS's channel binding data, and `binding` the parameter `channel_binding`."""
 
     def __init__(
         self, user: str, password: str, end_point: bytes | None = None, binding: str = "prefer"
@@ -39,7 +39,7 @@ class Login:
         self._first = b"n=,r=" + self._nonce
         self._confirmed = False
         self._owed = b""
-        """The signature by which the server has still to show that it knows the password too."""
+        """The signature that the server must send to prove that it knows the password too."""
 
     def answer(self, code: int, data: bytes) -> bytes | None:
         """The body of the reply to an Authentication message, if it needs one."""
@@ -67,7 +67,7 @@ class Login:
             raise OperationalError("the server's SCRAM challenge is malformed", sqlstate="08P01") from None
 
     def must_be_complete(self) -> None:
-        """A server cannot get round its own proof by letting the client in early."""
+        """Raise if the server admits the client without the proof that SCRAM or channel binding requires."""
         if self._binding and not self._confirmed:
             raise OperationalError("the server does not know the password", sqlstate="28000")
         if self._must_bind and not self._confirmed:

@@ -1,4 +1,4 @@
-"""Placeholders: pyformat (%s, %(name)s, %%) and qmark (?) to the server's $1, outside of quotes and comments."""
+"""Converts pyformat (%s, %(name)s, %%) and qmark (?) placeholders to the server's $n, outside quotes and comments."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def arrange(sources: tuple[str | None, ...], parameters: Parameters) -> Sequence
 
 
 def call_of(name: str, count: int) -> str:
-    """The query that calls a function with so many parameters; question marks are understood in both styles."""
+    """Return the query that calls a function with `count` parameters. Question marks work in both styles."""
     if re.fullmatch(rf'(?:(?:{WORD}|"[^"%]+")\.)?(?:{WORD}|"[^"%]+")', name) is None:
         raise ProgrammingError(f"{name!r} is not the name of a function")
     return f"SELECT * FROM {name}({', '.join('?' * count)})"

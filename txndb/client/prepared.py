@@ -1,4 +1,4 @@
-"""The statements that one conversation has prepared: at most STATEMENTS_MAX, the least recently used closed first."""
+"""A connection's cache of at most STATEMENTS_MAX prepared statements, which closes the least recently used first."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Key = tuple[str, tuple[int, ...]]
 
 
 class PreparedStatements:
-    """Names on the server; a statement has the empty one until it is used a second time."""
+    """Tracks the names of statements on the server. A statement is unnamed until its second use."""
 
     def __init__(self) -> None:
         self._names: OrderedDict[Key, str] = OrderedDict()
@@ -22,7 +22,7 @@ class PreparedStatements:
         self._to_close: list[bytes] = []
 
     def use(self, key: Key) -> tuple[str, bytes]:
-        """The name to bind, and what must be sent before."""
+        """Return the statement name to bind, and the messages that must be sent first."""
         names = self._names
         name = names.get(key)
         if name is None:
@@ -40,11 +40,11 @@ class PreparedStatements:
         return name, prefix
 
     def forget(self, key: Key) -> None:
-        """Do not use its name again."""
+        """Evict a statement. Its Close message is sent with the next Parse."""
         if name := self._names.pop(key):
             self._to_close.append(frontend.close("S", name))
 
     def forget_all(self) -> None:
-        """Their results may have other columns now, which a server refuses."""
+        """Evict all statements, because the server refuses one whose result columns have changed."""
         for key in list(self._names):
             self.forget(key)

@@ -1,14 +1,14 @@
-"""What a connection does, blocking or not: transactions, statements, a new conversation when the old one was lost.
+"""The logic that blocking and asyncio connections share: transactions, statements and reconnecting.
 
 A transaction begins with the first statement after the last commit, as PEP 249 asks; its BEGIN travels in the same
 packet as that statement. With `autocommit` each statement is its own transaction unless the program says BEGIN.
 
 Invariants:
-1. A statement is sent at most once: what was lost on the way is reported (08006), never repeated.
+1. A statement is sent at most once: one that was lost in flight is reported (08006), never repeated.
 2. Between transactions a connection that the server has closed is noticed before anything is sent, and replaced by one
    to the next host. Inside a transaction the loss is an error, and so is every statement until `rollback`: the second
    half of a transaction never runs without its first.
-3. One caller at a time talks: connections see to that with their locks.
+3. Only one caller at a time uses a session, which the connections' locks ensure.
 4. A statement whose prepared form the server no longer accepts is prepared again only when nothing ran.
 """
 
@@ -36,14 +36,14 @@ from txndb.pgwire import frontend
 from txndb.pgwire.backend import NotificationResponse
 
 BATCH_ROWS: Final = 256
-"""Rows of `executemany` sent between two reads; their answers must fit the socket's buffers."""
+"""`executemany` sends this many rows between two reads. Their responses must fit in the socket's buffers."""
 
 _STALE: Final = frozenset(("26000", "0A000"))
 _RESHAPES: Final = ("ALTER", "CREATE", "DROP")
 
 
 class ConnectOptions(msgspec.Struct, frozen=True):
-    """How a dialogue begins. `settings` are the session's parameters, at every host."""
+    """The options of a protocol session. `settings` are the session parameters, which are sent to every host."""
 
     paramstyle: str
     autocommit: bool
@@ -60,7 +60,7 @@ def read_arguments(
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
 ) -> tuple[Target, ConnectOptions]:
-    """What the arguments of `connect` mean."""
+    """Parse the arguments of `connect`."""
     if paramstyle not in ("pyformat", "qmark"):
         raise InterfaceError(f"paramstyle {paramstyle!r} is neither pyformat nor qmark")
     parsed = parse_target(target)
@@ -75,7 +75,7 @@ def read_arguments(
 
 
 class ProtocolSession:
-    """See the module's specification."""
+    """The transaction and statement logic of one connection, as the module's docstring specifies."""
 
     def __init__(self, dialer: Dialer, waiter: Waiter, manner: ConnectOptions, wire: Wire) -> None:
         self.dialer = dialer
@@ -92,13 +92,13 @@ class ProtocolSession:
 
     @staticmethod
     async def reach(target: Target, waiter: Waiter, manner: ConnectOptions) -> ProtocolSession:
-        """With a target, whose node is started if it is embedded."""
+        """Open a session to a target, starting its node if it is embedded."""
         dialer = await waiter.call(lambda: dialer_for(target), lambda unused: unused.close())
         return await ProtocolSession.open(dialer, waiter, manner)
 
     @staticmethod
     async def open(dialer: Dialer, waiter: Waiter, manner: ConnectOptions) -> ProtocolSession:
-        """Over a dialer, which is the dialogue's from now on."""
+        """Open a session through a dialer, which the session owns from now on."""
         try:
             return ProtocolSession(dialer, waiter, manner, await dialer.open(manner.settings, waiter))
         except BaseException:
@@ -106,21 +106,21 @@ class ProtocolSession:
             raise
 
     async def clone(self, database: str = "", user: str = "") -> ProtocolSession:
-        """Another one with the same place."""
+        """Open another session to the same cluster or embedded node."""
         self.must_be_open()
         text_bytes(database + user)
         manner = msgspec.structs.replace(self._manner, autocommit=self.autocommit)
         return await ProtocolSession.open(self.dialer.share(database, user), self._waiter, manner)
 
     async def close(self, waiter: Waiter | None = None) -> None:
-        """Leave. An embedded node may have to stop: `waiter` says how that is waited for, if not as usual."""
+        """Close the session. `waiter`, if given, replaces the usual one for the wait until an embedded node stops."""
         if not self.closed:
             self.closed = True
             self.wire.close()
             await (waiter or self._waiter).call(self.dialer.close, lambda _: None)
 
     async def end(self, *, commit: bool) -> None:
-        """The end of a `with` block: commit or roll back, and close."""
+        """End a `with` block: commit or roll back, and close."""
         if self.closed:
             return
         try:
@@ -137,7 +137,7 @@ class ProtocolSession:
         await self.wire.cancel()
 
     async def notifications(self, timeout_s: float | None) -> list[NotificationResponse]:
-        """Those that have come. A lost conversation is not replaced here: the next one would listen to nothing."""
+        """Return the pending notifications. A lost connection is not replaced, because a new one would not LISTEN."""
         self.must_be_open()
         wire = self.wire
         with self._noting_loss(wire, self.status != "I"):
@@ -149,13 +149,13 @@ class ProtocolSession:
 
     @property
     def status(self) -> str:
-        """As ReadyForQuery has it; a lost transaction is a failed one."""
+        """The status of the last ReadyForQuery. A lost transaction counts as failed."""
         if self.wire.closed:
             return "E" if self.lost else "I"
         return self.wire.status
 
     def begin_with(self, modes: str) -> None:
-        """What follows the word BEGIN from now on. Unlike a setting of the session it holds at the next host too."""
+        """Set the transaction modes that follow BEGIN. Unlike a session setting, they survive a failover."""
         self._begin_message = frontend.query(f"BEGIN {modes}".rstrip())
 
     async def commit(self) -> None:
@@ -188,18 +188,18 @@ class ProtocolSession:
             try:
                 await self.wire.roundtrip(_ROLLBACK)
             except errors.OperationalError:
-                if not (self.wire.closed and self.reconnects):  # else the loss has done what was asked
+                if not (self.wire.closed and self.reconnects):  # Otherwise the lost connection has rolled back.
                     raise
 
     def must_be_open(self) -> None:
-        """Raise when `close` was called."""
+        """Raise `InterfaceError` if `close` was called."""
         if self.closed:
             raise InterfaceError("the connection is closed")
 
     # statements
 
     async def _ready_wire(self) -> Wire:
-        """The conversation to use now: a new one if the old one was lost outside a transaction."""
+        """Return the connection to use, reconnecting if it was lost outside a transaction."""
         self.must_be_open()
         if self.lost:
             raise errors.lost("the connection was lost and the transaction with it; roll back first")
@@ -210,12 +210,12 @@ class ProtocolSession:
                 raise errors.lost("the server closed the connection")
             self._statements = PreparedStatements()
             wire = self.wire = await self.dialer.open(self._manner.settings, self._waiter)
-            if self.closed:  # meanwhile
+            if self.closed:  # closed while reconnecting
                 wire.close()
         return wire
 
     async def _talk(self, wire: Wire, request: bytes, extra: int) -> list[Answer]:
-        """One roundtrip; `extra` answers of a BEGIN sent ahead are left out."""
+        """Make one round trip, and drop the first `extra` results, which belong to a prepended BEGIN."""
         inside = extra > 0 or wire.status != "I"
         try:
             return (await wire.roundtrip(request, 1 + extra))[extra:]
@@ -230,8 +230,10 @@ class ProtocolSession:
         return self._begin_message, 1
 
     async def run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
-        """Run a statement, or without parameters several, and give all answers; what cursors are made of.
-        SQLSTATE 08007, as from `commit`, when the answer to a COMMIT among them was lost."""
+        """Run a statement (or several, if there are no parameters) and return all raw results.
+
+        As `commit` does, raise 08007 if the response to a COMMIT among them was lost.
+        """
         text_bytes(sql)
         if self.status != "I" and _ROLLS_BACK.fullmatch(sql) and not self.wire.alive():
             self.lost = False
@@ -279,16 +281,16 @@ class ProtocolSession:
                 self._statements.forget(key)
             if not stale or not idle:
                 raise
-            # invariant 4: the server forgot or outgrew the prepared form, and nothing ran
+            # Invariant 4: the prepared statement is gone or stale on the server, and nothing ran.
             if wire.status != "I":
                 await self._talk(wire, _ROLLBACK, 0)
             name, prefix = self._statements.use(key)
             return await self._talk(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
 
     async def _run_batches(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
-        """One statement for many rows: prepared once, bound per row, one batch of messages per BATCH_ROWS rows.
+        """Run a statement for many rows: prepare it once, bind it per row, and send batches of BATCH_ROWS rows.
 
-        All or nothing: with autocommit more rows than one batch get a transaction of their own.
+        The rows are atomic: with autocommit, more than one batch gets its own transaction.
         """
         text_bytes(sql)
         wire = await self._ready_wire()
@@ -315,7 +317,7 @@ class ProtocolSession:
         return answers
 
     async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
-        """One statement for many rows, all or nothing, committed when autocommit says so."""
+        """Run a statement atomically for all rows of parameters, and commit if autocommit is on."""
         outside = self.status == "I"
         try:
             answers = await self._run_batches(sql, rows)
@@ -331,7 +333,7 @@ class ProtocolSession:
 
     @contextlib.contextmanager
     def _noting_loss(self, wire: Wire, inside: bool) -> Iterator[None]:
-        """A connection that is lost meanwhile takes along the transaction that it is `inside` of."""
+        """If the connection is lost in the block while `inside` a transaction, mark that transaction as lost."""
         try:
             yield
         finally:
@@ -347,23 +349,23 @@ class ProtocolSession:
         return wire
 
     async def copy_in(self, sql: str, next_chunk: NextChunk) -> str:
-        """COPY … FROM STDIN; the command tag."""
+        """Run COPY … FROM STDIN and return the command tag."""
         wire = await self._ready_for_copy(sql)
         with self._noting_loss(wire, wire.status != "I"):
             return (await wire.copy_in(frontend.query(sql), next_chunk)).tag
 
     async def begin_copy_out(self, sql: str) -> object:
-        """COPY … TO STDOUT; what names it to `copied`, and to `end_copy_out`, which must follow."""
+        """Start COPY … TO STDOUT. Return a handle for `read_copy_chunk` and for `end_copy_out`, which must follow."""
         wire = await self._ready_for_copy(sql)
         with self._noting_loss(wire, wire.status != "I"):
             return await wire.begin_copy_out(frontend.query(sql))
 
     async def copied(self, copy: object) -> bytes | None:
-        """The next piece of its data, None at the end."""
+        """Return the next chunk of a COPY's data, or None at the end."""
         return await self.wire.copied(copy)
 
     async def end_copy_out(self, copy: object) -> None:
-        """Cancel it if it is half read. An abandoned one comes here when it is collected, perhaps much later."""
+        """Cancel a COPY that is half read. For an abandoned one, garbage collection may call this much later."""
         wire = self.wire
         if wire.is_copying(copy):
             with self._noting_loss(wire, wire.status != "I"):

@@ -1,4 +1,4 @@
-"""What a cursor of either driver holds: one statement's outcome at a time, rows converted as they are fetched."""
+"""The result state that the cursors of both drivers share. Rows are converted as they are fetched."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _COUNTED: Final = frozenset(("INSERT", "UPDATE", "DELETE", "SELECT", "COPY", "FE
 
 
 class Owner(Protocol):
-    """What results need of their connection."""
+    """The interface that a cursor's results need from its connection."""
 
     @property
     def loaders(self) -> Loaders: ...
@@ -29,7 +29,7 @@ C = TypeVar("C", bound=Owner)
 
 
 class Results(Generic[C]):
-    """All of a cursor that does not wait."""
+    """The non-blocking members that the cursors of both drivers share."""
 
     def __init__(self, connection: C) -> None:
         self._connection: C | None = connection
@@ -43,7 +43,7 @@ class Results(Generic[C]):
         self.arraysize = 1
         self.lastrowid = None
 
-    # what happened
+    # attributes of the last result
 
     @property
     def connection(self) -> C:
@@ -59,7 +59,7 @@ class Results(Generic[C]):
 
     @property
     def rowcount(self) -> int:
-        """Rows of the last statement, -1 when it has no count."""
+        """The row count of the last statement, or -1 if it has none."""
         return self._rowcount
 
     @property
@@ -88,11 +88,11 @@ class Results(Generic[C]):
         return True
 
     def setinputsizes(self, sizes: object) -> None:
-        """Nothing to prepare: sizes are found when values are sent."""
+        """Do nothing, because sizes are determined when values are sent."""
         self._open()
 
     def setoutputsize(self, size: int, column: int | None = None) -> None:
-        """Nothing to prepare: large values are fetched whole."""
+        """Do nothing, because large values are fetched whole."""
         self._open()
 
     def _forget(self) -> None:

@@ -1,9 +1,9 @@
-"""Replaying a transaction that lost: `run_transaction(conn, fn)` and the decorator `transaction`.
+"""Transaction retries: `run_transaction(conn, fn)` and the decorator `transaction`.
 
-Replays happen on the same connection, where the server keeps the transaction's age (rule K3), so that each replay is
-older than newcomers and the transaction ends after finitely many. What is replayed: SQLSTATE 40001, 40P01 and 57P03,
-and a connection lost before COMMIT was sent – nothing of the transaction can have happened then. A connection lost
-during COMMIT is not: its outcome is unknown to us and the error says so (08007).
+Retries use the same connection, where the server preserves the transaction's age (rule K3). So each retry is older than
+new transactions, and a finite number suffices. SQLSTATE 40001, 40P01 and 57P03 are retried, and so is a connection lost
+before COMMIT was sent, since the transaction had no effect then. A connection lost during COMMIT is not retried: the
+outcome is unknown, and the error says so (08007).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ P = ParamSpec("P")
 
 
 class RetryPolicy:
-    """Whether and when one transaction is tried again."""
+    """Decides whether and when one transaction is retried."""
 
     def __init__(self, attempts: int) -> None:
         if attempts < 1:
@@ -36,20 +36,20 @@ class RetryPolicy:
         self._failures = 0
 
     def allow(self, error: BaseException | None) -> bool:
-        """An attempt has failed: whether another one may follow."""
+        """Count a failed attempt, and return whether another may follow."""
         self._failures += 1
         if self._failures >= self._attempts or not isinstance(error, Error):
             return False
         return error.retryable or error.sqlstate in ("08006", "08003", "57P01")
 
     def pause_s(self) -> float:
-        """By chance, so that those who lost together do not come back together."""
+        """Return an exponential back-off with jitter, so that conflicting transactions do not retry together."""
         return min(PAUSE_MAX_S, PAUSE_FIRST_S * (1 << min(self._failures, 30))) * random.random()
 
 
 @contextlib.contextmanager
 def without_autocommit(conn: ConnectionState) -> Iterator[None]:
-    """Around all attempts. Two at once would share one transaction, and each commit half of the other's work."""
+    """Turn autocommit off for all attempts. Refuse concurrent use, where each caller would commit the other's work."""
     if conn.in_transaction or not conn.replaying.acquire(blocking=False):
         raise ProgrammingError("run_transaction needs a connection that is not in a transaction")
     autocommit = conn.autocommit
@@ -64,7 +64,7 @@ def without_autocommit(conn: ConnectionState) -> Iterator[None]:
 
 @contextlib.contextmanager
 def leaving(conn: ConnectionState) -> Iterator[None]:
-    """Around a rollback: where the connection is lost meanwhile the transaction is over as well."""
+    """Suppress a rollback's error if the transaction has ended anyway, as when the connection was lost."""
     try:
         yield
     except Error:
@@ -73,10 +73,10 @@ def leaving(conn: ConnectionState) -> Iterator[None]:
 
 
 def run_transaction(conn: Connection, fn: Callable[[Connection], T], *, attempts: int = ATTEMPTS_MAX) -> T:
-    """Run `fn(conn)` in a transaction and commit it, replaying both while that may help. Gives what `fn` gave.
+    """Run `fn(conn)` in a transaction and commit it, retrying after retryable errors. Return the result of `fn`.
 
-    `fn` must not commit, and may be called several times: what it does beside the database happens each time. Any
-    exception that is not retryable rolls back and goes on; after `attempts` the last retryable error does.
+    `fn` must not commit. It may be called several times, and its effects outside the database happen each time. Any
+    other exception rolls back and propagates, as does the last retryable error after `attempts` attempts.
     """
     replays = RetryPolicy(attempts)
     with without_autocommit(conn):
@@ -97,7 +97,7 @@ def run_transaction(conn: Connection, fn: Callable[[Connection], T], *, attempts
 def transaction(
     fn: Callable[Concatenate[Connection, P], T],
 ) -> Callable[Concatenate[Connection, P], T]:
-    """Decorator: a function whose first argument is a connection becomes a transaction that is replayed as needed."""
+    """Decorate a function whose first argument is a connection, so that it runs as a retried transaction."""
 
     @functools.wraps(fn)
     def run(conn: Connection, /, *args: P.args, **kwargs: P.kwargs) -> T:

@@ -1,4 +1,4 @@
-"""What `connect` is given: in memory, a directory, or hosts of a cluster."""
+"""Parses the target of `connect`: memory, a directory, or the hosts of a cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SCHEMES: Final = ("txndb://", "postgresql://", "postgres://")
 
 
 class Target(msgspec.Struct, frozen=True):
-    """Where to connect. No hosts: embedded, in memory when `path` is None."""
+    """A connection target. Without hosts the node is embedded, and in memory if `path` is None."""
 
     hosts: tuple[tuple[str, int], ...] = ()
     path: str | None = None
@@ -36,20 +36,20 @@ class Target(msgspec.Struct, frozen=True):
     tcp_options: tuple[tuple[str, int], ...] = ()
     protection: TlsOptions = TlsOptions()
     names: tuple[str, ...] = ()
-    """Where `hostaddr` gives the addresses: what each host's certificate has to say."""
+    """The name that each host's certificate must have, when `hostaddr` gives the addresses."""
 
     @property
     def embedded(self) -> bool:
-        """The database runs in this process."""
+        """Whether the database runs in this process."""
         return not self.hosts
 
     def entered_as(self, database: str, user: str) -> Target:
-        """The same place with another database or user; what is empty stays."""
+        """Return this target with another database or user. An empty argument leaves its field unchanged."""
         return msgspec.structs.replace(self, database=database or self.database, user=user or self.user)
 
 
 def parse_target(target: str | os.PathLike[str] | None) -> Target:
-    """None or ":memory:" = in memory, a URL = a cluster, anything else = a directory."""
+    """Parse a target: None or ":memory:" is in memory, a URL is a cluster, and anything else is a directory."""
     if target is None or target == ":memory:":
         return Target()
     text = os.fspath(target)
@@ -96,7 +96,8 @@ def _parse_url(rest: str, scheme: str) -> Target:
 
 
 def _hosts(host_list: str, given: dict[str, str], default_port: int) -> tuple[tuple[str, int], ...]:
-    """Parameters override what stands before the path, and one port serves all hosts, as in libpq."""
+    """Return the hosts and ports. As in libpq, parameters override the URL's authority, and one port serves all
+    hosts."""
     written = [_host_and_port(part) for part in host_list.split(",")]
     named = given.get("hostaddr") or given.get("host")
     hosts = named.split(",") if named else [unquote(host) for host, _ in written]

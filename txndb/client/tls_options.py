@@ -1,4 +1,4 @@
-"""What libpq's `ssl…` parameters ask for, and the TLS that gives it."""
+"""libpq's `ssl…` parameters, and the TLS contexts that implement them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _ATTEMPTS: Final = {"disable": (False,), "allow": (False, True), "prefer": (True
 
 
 class TlsOptions(msgspec.Struct, frozen=True):
-    """The fields are libpq's parameters."""
+    """The TLS options of a connection. The fields are libpq's parameters."""
 
     sslmode: str = "prefer"
     sslnegotiation: str = "postgres"
@@ -52,11 +52,11 @@ class TlsOptions(msgspec.Struct, frozen=True):
 
     @property
     def attempts(self) -> tuple[bool, ...]:
-        """For each way to be tried, whether it asks for TLS."""
+        """Whether each connection attempt, in order, requests TLS."""
         return _ATTEMPTS.get(self.sslmode, (True,))
 
     def tunnel(self, host: str) -> Tunnel:
-        """Files are read anew when they have changed, so a pool takes up renewed ones."""
+        """Create the TLS state of a connection. Changed files are read again, so a pool picks up renewed ones."""
         files = (
             (self.sslrootcert, "root.crt"),
             (self.sslcrl, "root.crl"),
@@ -113,11 +113,11 @@ class TlsOptions(msgspec.Struct, frozen=True):
 
 @lru_cache(16)
 def _kept_context(protection: TlsOptions, stamps: object) -> ssl.SSLContext:
-    """Making one costs as much as the handshake."""
+    """Return a cached context, because creating one costs as much as the handshake."""
     return protection.new_context()
 
 
 def _file(given: str, usual: str) -> Path | None:
-    """The one that is named, else the one in libpq's place if it is there."""
+    """Return the given path, or else libpq's default file if it exists."""
     path = os.path.expanduser(given or f"~/.postgresql/{usual}")
     return Path(path) if given or os.path.exists(path) else None

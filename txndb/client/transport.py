@@ -1,4 +1,4 @@
-"""A connection before its first message: a socket, in clear or with TLS. Making one blocks."""
+"""A connection before its first message: a socket, with or without TLS. Creating one blocks."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ _HANDSHAKE_BYTES: Final = 16384
 
 
 def negotiate(sock: socket.socket, protection: TlsOptions, host: str) -> Tunnel | None:
-    """None: the server has no TLS, and none is required. `OSError` if the handshake fails."""
+    """Negotiate TLS. Return None if the server has none and none is required; raise `OSError` on failure."""
     direct = protection.sslnegotiation == "direct"
     if not direct:
         sock.sendall(frontend.ssl_request())
-        answer = _receive(sock, 1)  # and no more: what follows counts only if it comes through TLS
+        answer = _receive(sock, 1)  # Read only one byte: anything after it must come through TLS.
         if answer == b"N" and not protection.required:
             return None
         if answer == b"N":
@@ -34,7 +34,7 @@ def negotiate(sock: socket.socket, protection: TlsOptions, host: str) -> Tunnel 
         received = _receive(sock, _HANDSHAKE_BYTES)
     if direct and tunnel.session.selected_alpn_protocol() != POSTGRESQL:
         raise ConnectionError("the server speaks TLS, but not PostgreSQL's protocol")
-    return tunnel  # the end of the handshake leaves with the first message
+    return tunnel  # The end of the handshake is sent with the first message.
 
 
 def _receive(sock: socket.socket, count: int) -> bytes:
@@ -53,7 +53,7 @@ class Transport(NamedTuple):
         return data if self.tunnel is None else self.tunnel.seal(data)
 
     def end_point(self) -> bytes | None:
-        """What a login can be bound to."""
+        """Return the tls-server-end-point data for channel binding, or None without TLS."""
         if self.tunnel is None:
             return None
         from txndb.tls.files import end_point

@@ -35,7 +35,7 @@ def _int(value: int) -> Adapted:
 
 
 def text_bytes(text: str) -> bytes:
-    """A text as the server takes it: UTF-8 without zeros; `DataError` for one that this cannot express."""
+    """Encode text as UTF-8. Raise `DataError` for a zero character or a lone surrogate."""
     try:
         raw = text.encode()
     except UnicodeEncodeError as error:
@@ -75,7 +75,7 @@ def _list(value: list[Any] | tuple[Any, ...]) -> Adapted:
 
 
 def _width(oid: int) -> int:
-    """An order of types in which each can express those before it, as far as they mix."""
+    """Return a sort key by which each type can represent the compatible types before it."""
     return 19 if oid == 23 else oid  # int4 has a higher oid than int8
 
 
@@ -87,7 +87,8 @@ def _json(value: object) -> bytes:
 
 
 def _range(value: Range[Any]) -> Adapted:
-    """Untyped: whole numbers may bound three types of ranges, and no cast leads from one to another."""
+    """Adapt a range without a type, because integers may belong to three range types that have no casts between
+    them."""
     if value.empty:
         return 0, b"empty"
     bounds = (adapt(value.lower)[1], adapt(value.upper)[1])
@@ -201,4 +202,4 @@ NUMBER: Final = TypeObject("NUMBER", _NUMBERS)
 DATETIME: Final = TypeObject("DATETIME", _TIMES)
 ROWID: Final = TypeObject("ROWID", (26,))
 STRING: Final = TypeObject("STRING", (BYTEA_OID, 26, *_NUMBERS, *_TIMES), all_but=True)
-"""PEP 249 wants every type code to equal one of the five: this one takes all that are left."""
+"""PEP 249 requires every type code to equal one of the five objects, so STRING matches all remaining ones."""

@@ -1,7 +1,7 @@
-"""How the driver waits: the one thing in which the blocking driver and the one for asyncio differ.
+"""The driver's waits, which are the only difference between the blocking driver and the one for asyncio.
 
-Everything above this is written once, as coroutines. Over `Blocking` none of them ever suspends, so `finish` runs them
-to their end without an event loop.
+All higher layers are written once, as coroutines. With `BlockingWaiter` they never suspend, so `finish` runs them to
+completion without an event loop.
 """
 
 from __future__ import annotations
@@ -19,29 +19,29 @@ class Waiter(Protocol):
     """Waits for sockets, and for calls that block."""
 
     blocks: bool
-    """The calls of a socket may do the waiting themselves, which spares a system call."""
+    """Whether socket calls may block themselves, which saves a system call."""
     interrupts: tuple[type[BaseException], ...]
-    """What is raised in a wait when the program does not want the answer any more."""
+    """The exceptions that a wait raises when the program interrupts it."""
 
     async def ready(self, sock: socket.socket, events: int, timeout_s: float | None) -> int:
-        """Wait for one of the events of poll(2); those that came, 0 after the timeout."""
+        """Wait for poll(2) events, and return those that occurred, or 0 after the timeout."""
 
     async def call(self, make: Callable[[], T], discard: Callable[[T], object]) -> T:
-        """What `make` gives, which may block. It goes to `discard` if nobody waits for it any more."""
+        """Return the result of `make`, which may block. If the wait is cancelled, pass the result to `discard`."""
 
     def close(self, sock: socket.socket) -> None:
-        """Close a socket for which somebody may be waiting."""
+        """Close a socket that another task or thread may be waiting for."""
 
 
 def poll(sock: socket.socket, events: int, timeout_s: float | None) -> int:
-    """`Waiter.ready`, blocking. `select` would know 1,024 files only."""
+    """Block as `Waiter.ready` specifies. `select` is not used because it supports only 1,024 descriptors."""
     poller = select.poll()
     poller.register(sock, events)
     return sum(seen for _, seen in poller.poll(None if timeout_s is None else timeout_s * 1000))
 
 
 class Blocking:
-    """The `Waiter` of a thread."""
+    """The `Waiter` that blocks a thread."""
 
     blocks = True
     interrupts: tuple[type[BaseException], ...] = (KeyboardInterrupt,)
@@ -60,7 +60,7 @@ BLOCKING: Final = Blocking()
 
 
 def finish(steps: Steps[T]) -> T:
-    """The result of a coroutine that waits by `Blocking` only."""
+    """Run a coroutine that waits only through `BlockingWaiter`, and return its result."""
     try:
         steps.send(None)
     except StopIteration as end:

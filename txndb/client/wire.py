@@ -1,10 +1,10 @@
-"""One conversation with a server over a socket: start-up, requests, answers gathered up to ReadyForQuery.
+"""One pgwire connection to a server: start-up, requests, and responses up to ReadyForQuery.
 
 `Wire` knows pgwire messages and nothing of cursors or transactions. Invariants:
 1. After `roundtrip` returns or raises a server's error the server waits for us (ReadyForQuery was read); after any
    other exception the wire is closed and stays closed.
 2. An interrupted wait (Ctrl-C, a cancelled task) cancels the running statement, reads its answers to the end and only
-   then lets the interrupt go on, so the conversation stays in step.
+   then re-raises the interrupt, so the connection stays synchronised.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ RECEIVE_BYTES: Final = 256 * 1024
 CANCEL_TIMEOUT_S: Final = 10.0
 
 Dial = Callable[[], Transport]
-"""Opens a new connection to the same server."""
+"""A function that opens a new connection to the same server."""
 
 NextChunk = Callable[[], Awaitable[bytes | None]]
-"""Gives the data of a COPY piece by piece, then None."""
+"""A function that returns the next chunk of COPY data, or None at the end."""
 
 
 def chunks_of(chunks: Iterable[bytes]) -> NextChunk:
-    """For data that need not be awaited."""
+    """Adapt a plain iterable to `NextChunk`."""
     left = iter(chunks)
 
     async def next_chunk() -> bytes | None:
@@ -54,7 +54,7 @@ def chunks_of(chunks: Iterable[bytes]) -> NextChunk:
 
 
 class Answer:
-    """What came back for one statement."""
+    """The raw result of one statement."""
 
     __slots__ = ("columns", "copy", "rows", "suspended", "tag")
 
@@ -67,7 +67,7 @@ class Answer:
 
 
 class Wire:
-    """See the module's specification."""
+    """One pgwire connection, as the module's docstring specifies."""
 
     def __init__(
         self,
@@ -91,17 +91,17 @@ class Wire:
         self.notifications: list[backend.NotificationResponse] = []
         self._key = (0, 0)
         self._copying: _Reader | None = None
-        """Of the COPY … TO STDOUT that is being read: what else is asked would get its answers."""
+        """The reader of a running COPY … TO STDOUT. Any other request would receive that COPY's messages."""
 
     @property
     def closed(self) -> bool:
-        """Nothing can be sent any more."""
+        """Whether the socket is closed."""
         return self._sock is None
 
     async def start(
         self, user: str, password: str, parameters: dict[str, str], binding: str = "prefer"
     ) -> None:
-        """The start-up conversation; raises the server's refusal."""
+        """Run the start-up phase, and raise the server's error if it refuses."""
         await self._send(frontend.startup({"user": user, **parameters}))
         login = Login(user, password, self._carrier.end_point(), binding)
         try:
@@ -123,19 +123,20 @@ class Wire:
             raise
 
     def close(self) -> None:
-        """Leave; the server rolls back what is open."""
+        """Close the connection. The server rolls back an open transaction."""
         if self._sock is not None:
             with contextlib.suppress(OSError):
                 self._sock.send(self._carrier.sealed(frontend.TERMINATE), socket.MSG_DONTWAIT)
             self._drop()
 
     def alive(self) -> bool:
-        """False when the server has already said goodbye or the socket is dead: nothing was sent that it lost."""
+        """Return False if the server has closed the connection or the socket is dead. No request is lost in that
+        case."""
         sock = self._sock
         if sock is None or self._local:  # a server in this process does not go away unnoticed
             return sock is not None
         try:
-            while self._has_input_now(sock):  # the end may stand behind notifications
+            while self._has_input_now(sock):  # EOF may follow notifications.
                 self._read_more(sock)
         except OSError:
             self._drop()
@@ -151,10 +152,10 @@ class Wire:
         carrier = await self._waiter.call(self._dial, Transport.close)
         with carrier.sock as sock:
             sock.sendall(carrier.sealed(frontend.cancel_request(*self._key)))
-            # The server hangs up when it has done it: no later statement is hit.
+            # The server closes this connection once it has cancelled, so no later statement is hit.
             with contextlib.suppress(ConnectionError):
                 while await self._waiter.ready(sock, select.POLLIN, sock.gettimeout()):
-                    if not sock.recv(RECEIVE_BYTES):  # TLS may say something of its own before
+                    if not sock.recv(RECEIVE_BYTES):  # TLS may send records of its own first.
                         break
 
     def _drop(self) -> None:
@@ -170,13 +171,13 @@ class Wire:
         except OSError as error:
             farewell = self._farewell()
             raise farewell or lost(f"the connection was lost: {reason_of(error)}") from error
-        except BaseException:  # half a message may be on its way
+        except BaseException:  # A message may be half sent.
             self._drop()
             raise
 
     async def _send_and_read(self, sock: socket.socket, data: bytes) -> None:
-        """Send what may exceed the sockets' buffers. Answers are read meanwhile: a server that cannot get rid of them
-        stops reading, and both would wait for ever."""
+        """Send data that may exceed the socket buffers. Read responses meanwhile, because a server that cannot write
+        stops reading, and both sides would deadlock."""
         left = memoryview(self._carrier.sealed(data))
         while True:
             with contextlib.suppress(BlockingIOError):
@@ -188,7 +189,7 @@ class Wire:
                 self._read_more(sock)
 
     async def _ready(self, sock: socket.socket, events: int, timeout_s: float | None = None) -> int:
-        """`Waiter.ready`; without a timeout, for as long as the server's machine is there."""
+        """Wait like `Waiter.ready`. Without a timeout, wait for as long as the server's machine is reachable."""
         if timeout_s is not None or self._local:
             return await self._waiter.ready(sock, events, timeout_s)
         while not (came := await self._waiter.ready(sock, events, silence.LOOK_S)):
@@ -197,14 +198,14 @@ class Wire:
         return came
 
     def _read_more(self, sock: socket.socket) -> None:
-        """Read what is there. The end of the connection is an error: something is to be sent."""
+        """Read the available input. EOF is an error, because a request is still to be sent."""
         data = sock.recv(RECEIVE_BYTES)
         if not data:
             raise ConnectionResetError(errno.ECONNRESET, "the server closed the connection")
         self._pending.extend(self._messages(data))
 
     def _farewell(self) -> Error | None:
-        """Close; what the server said when it refused to read on, such as that a message is too large."""
+        """Close, and return the FATAL error with which the server stopped reading (such as an oversized message)."""
         with contextlib.suppress(OSError):
             while self._sock is not None and (data := self._sock.recv(RECEIVE_BYTES, socket.MSG_DONTWAIT)):
                 self._pending.extend(self._messages(data))
@@ -225,7 +226,7 @@ class Wire:
             sock = self._sock
             try:
                 data = sock.recv(RECEIVE_BYTES) if self._waiter.blocks else None
-            except BlockingIOError:  # SO_RCVTIMEO: a long wait, which has to be watched
+            except BlockingIOError:  # SO_RCVTIMEO expired: check the server while waiting longer.
                 data = None
             if data is None:
                 data = await self._receive_when_ready(sock)
@@ -253,11 +254,11 @@ class Wire:
         return self._pending.popleft()
 
     async def _has_input(self, timeout_s: float | None) -> bool:
-        """Whether `_receive` would not wait, now or within the time."""
+        """Return whether `_receive` can proceed without waiting, now or within the timeout."""
         return self._sock is None or bool(await self._waiter.ready(self._sock, select.POLLIN, timeout_s))
 
     async def await_notification(self, timeout_s: float | None) -> None:
-        """Read what comes unasked until there is a notification or nothing has come for so long."""
+        """Read asynchronous messages until a notification arrives or the server is silent for `timeout_s`."""
         self.must_be_free()
         reader = _Reader(self)
         while True:
@@ -268,7 +269,7 @@ class Wire:
             self._pending.extend(await self._receive())
 
     def _aside(self, message: Any) -> None:
-        """Messages that may come at any time."""
+        """Handle a message that may arrive at any time."""
         if isinstance(message, backend.ParameterStatus):
             self.parameters[message.name] = message.value
         elif isinstance(message, backend.NoticeResponse):
@@ -282,7 +283,7 @@ class Wire:
             raise InternalError(f"the server broke the protocol: {message.error}", sqlstate="08P01")
 
     async def roundtrip(self, data: bytes, ready: int = 1) -> list[Answer]:
-        """Send, read `ready` times up to ReadyForQuery, and give the answers; the first error is raised at the end."""
+        """Send, read `ready` ReadyForQuery messages, and return the results. The first error is raised at the end."""
         self.must_be_free()
         answers: list[Answer] = []
         error: Error | None = None
@@ -297,7 +298,7 @@ class Wire:
         return answers
 
     async def _exchange(self, data: bytes, reader: _Reader, ready: int = 1) -> None:
-        """Send, if there is anything to be sent, and read until the server waits (invariant 2)."""
+        """Send the data, if any, and read until the server waits for input (invariant 2)."""
         try:
             if data:
                 await self._send(data)
@@ -312,11 +313,11 @@ class Wire:
             raise
 
     async def _interrupted(self, reader: _Reader, ready: int = 1) -> None:
-        """Cancel what runs and read its answers to the end; give up the conversation if that does not work."""
+        """Cancel the running statement and read its responses to the end. Close the connection if that fails."""
         sock = self._sock
         if sock is None:
             return
-        reader.stop_at_copy = False  # a COPY that begins only now is ended by the reader
+        reader.stop_at_copy = False  # The reader itself ends a COPY that begins only now.
         try:
             await self.cancel()
             sock.settimeout(CANCEL_TIMEOUT_S)
@@ -340,7 +341,7 @@ class Wire:
             )
 
     async def end_copy(self) -> None:
-        """Cancel a COPY … TO STDOUT that is half read, if there is one, and stay in step."""
+        """Cancel a half-read COPY … TO STDOUT, if there is one, and resynchronise."""
         reader, self._copying = self._copying, None
         if reader is not None:
             await self._interrupted(reader)
@@ -366,8 +367,8 @@ class Wire:
         return reader.answers[-1]
 
     async def _fail_copy(self, *, cancel: bool) -> None:
-        """End a COPY whose data broke off; `cancel`: also what the server still does with those it has. Where that
-        fails the wire is closed: what broke off the data is to be raised, not this."""
+        """Abort a COPY whose data source failed; with `cancel`, also cancel the server's work on the data it has. If
+        that fails, only close the connection, so that the caller raises the source's error."""
         if self._sock is None:
             return
         reader = _Reader(self)
@@ -379,7 +380,7 @@ class Wire:
                 await self._exchange(frontend.copy_fail("the client gave up"), reader)
 
     async def begin_copy_out(self, data: bytes) -> object:
-        """Send one COPY … TO STDOUT statement; what names it to `copied` and `is_copying`."""
+        """Send one COPY … TO STDOUT statement, and return a handle for `read_copy_chunk` and `is_copying`."""
         self.must_be_free()
         await self._send(data)
         self._copying = _Reader(self)
@@ -390,7 +391,7 @@ class Wire:
         return self._copying is copy
 
     async def copied(self, copy: object) -> bytes | None:
-        """The next piece of its data, None at the end."""
+        """Return the next chunk of a COPY's data, or None at the end."""
         reader = self._copying
         if reader is None or reader is not copy:
             raise ProgrammingError("the transaction of this COPY was rolled back")
@@ -408,7 +409,7 @@ class Wire:
 
 
 class _Reader:
-    """Gathers answers up to ReadyForQuery; can go on after an interrupt."""
+    """Collects results up to ReadyForQuery, and can resume after an interrupt."""
 
     def __init__(self, wire: Wire, stop_at_copy: bool = False) -> None:
         self._wire = wire
@@ -419,7 +420,7 @@ class _Reader:
         self.error: Error | None = None
 
     async def run(self) -> None:
-        """Read until the server waits."""
+        """Read until the server waits for input."""
         wire = self._wire
         pending = wire._pending
         while True:
@@ -434,13 +435,13 @@ class _Reader:
             pending.extend(await wire._receive())
 
     async def refuse_copy(self) -> None:
-        """End a COPY … FROM STDIN that has begun where there is no data for it."""
+        """Abort a COPY … FROM STDIN that the caller has no data for."""
         if self._data_wanted:
             self._data_wanted = False
             await self._wire._send(frontend.copy_fail("this call cannot send COPY data; use copy_in"))
 
     def take(self, message: Any) -> bool:
-        """Handle one message; True when the server waits for us."""
+        """Handle one message, and return True if the server now waits for input."""
         kind = type(message)
         if kind is backend.RowDescription:
             self._answer.columns = message.columns

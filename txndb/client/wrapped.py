@@ -18,7 +18,7 @@ class Json(msgspec.Struct, frozen=True):
 
 
 class Range(msgspec.Struct, Generic[T], frozen=True):
-    """A range; a bound of None is none. `bounds` says which of them belong to it."""
+    """A range value. None means unbounded, and `bounds` says which ends are inclusive."""
 
     lower: T | None = None
     upper: T | None = None
@@ -31,4 +31,4 @@ class Range(msgspec.Struct, Generic[T], frozen=True):
 
 
 class Multirange(list[Range[T]]):
-    """Ranges as one value; a plain list of them is an array."""
+    """A multirange value. A plain list of ranges is sent as an array instead."""

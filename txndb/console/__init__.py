@@ -1,1 +1,1 @@
-"""The pages for people: a node's console, and drawings of traces. No page changes anything."""
+"""Read-only HTML pages: a node's web console, and drawings of traces."""

@@ -12,7 +12,7 @@ _SPANS_SHOWN: Final = 150
 
 
 def chart(title: str, lines: Mapping[str, Sequence[float]], seconds: int) -> Html:
-    """One or two lines from zero up, the present at the right."""
+    """Draw a chart of one or two series, with zero at the bottom and the present at the right."""
     top = max((value for values in lines.values() for value in values), default=0)
     drawn, legend = [], []
     for (name, values), kind in zip(lines.items(), ("first", "second"), strict=False):
@@ -39,7 +39,7 @@ def _figure(value: float) -> str:
 
 
 def trace_drawing(trace: StatementTrace) -> Html:
-    """A bar for each span, node by node."""
+    """Draw a bar for each span, grouped by node."""
     whole, rows = trace.spans[0], []
     for span in sorted(trace.spans[:_SPANS_SHOWN], key=lambda one: (one.node != whole.node, one.node)):
         first, last = trace.place(span)
@@ -57,7 +57,7 @@ def trace_drawing(trace: StatementTrace) -> Html:
 
 
 def traces_file(title: str, traces: Sequence[StatementTrace], story: Sequence[str]) -> str:
-    """A page that needs no other file."""
+    """Return a self-contained HTML page with the traces and the story."""
     told = tag("section", tag("h2", "Story"), tag("pre", "\n".join(story)))
     main = tag("main", tag("h1", title), list(map(trace_drawing, traces)), told)
     return document(title, tag("style", Html(asset("console.css"))), main)

@@ -1,4 +1,4 @@
-"""The last minutes of a node, a sample a second."""
+"""The recent history of a node, with one sample per second."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SAMPLES: Final = 600
 
 
 class Sample(NamedTuple):
-    """Of one second; durations in milliseconds, up to a quarter too high."""
+    """The figures of one second. Durations are in milliseconds, and up to a quarter too high."""
 
     statements: float
     median: float
@@ -30,7 +30,7 @@ def _quantile_ms(counts: list[int], share: float) -> float:
 
 
 async def keep_samples(node: Node, samples: deque[Sample]) -> None:
-    """For as long as the node runs."""
+    """Append a sample every second for as long as the node runs."""
     store, durations, now_s = (
         node.store,
         node.sql.services.statements.durations,

@@ -1,4 +1,4 @@
-"""HTML from parts. Whatever is not `Html` is text, and is escaped."""
+"""Builds HTML. Any part that is not `Html` is text, and is escaped."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _written(part: object) -> str:
 
 
 def tag(element: str, *children: object, **attributes: object) -> Html:
-    """Of an attribute's name, `class_` is class and `aria_label` aria-label; one that is None is left out."""
+    """Build an element. The keyword `class_` becomes class and `aria_label` aria-label; None omits an attribute."""
     given = (
         f' {k.rstrip("_").replace("_", "-")}="{escape(str(v))}"'
         for k, v in attributes.items()
@@ -32,7 +32,7 @@ def tag(element: str, *children: object, **attributes: object) -> Html:
 
 
 def table(title: str, heads: Sequence[str], rows: Iterable[Sequence[object]], nothing: str = "None.") -> Html:
-    """A section. A head that begins with > is of numbers."""
+    """Build a section with a table. A heading that begins with > marks a numeric column."""
     kinds = ["number" if head[:1] == ">" else None for head in heads]
     top = tag(
         "tr",
@@ -52,12 +52,12 @@ def duration(us: float) -> str:
 
 @cache
 def asset(name: str) -> str:
-    """A file of this package."""
+    """Read a file of this package."""
     return (files(__package__) / name).read_text("utf-8")
 
 
 def document(title: str, head: object, *body: object) -> str:
-    """A whole page."""
+    """Build a complete HTML page."""
     facts = (
         tag("meta", charset="utf-8"),
         tag("meta", name="viewport", content="width=device-width, initial-scale=1"),

@@ -1,4 +1,4 @@
-"""The console's pages. They are made of what the node knows, so that they answer when the cluster does not."""
+"""The console's pages. They use the node's local state, so that they work while the cluster is unavailable."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _state(text: str, kind: str) -> Html:
 
 
 def _part(items: Sequence[T], number: int, size: int = ROWS) -> tuple[Sequence[T], Html]:
-    """One page of many, and the links to those beside it."""
+    """Return the items of page `number`, and the links to the previous and next pages."""
     last = max(1, -(-len(items) // size))
     number = min(max(number, 1), last)
     others = (("previous", number - 1), ("next", number + 1))
@@ -49,7 +49,7 @@ def _part(items: Sequence[T], number: int, size: int = ROWS) -> tuple[Sequence[T
 
 
 class Console:
-    """Of one node. `log`: its last lines."""
+    """The web console of a node. `log` holds the node's most recent log lines."""
 
     def __init__(self, node: Node, log: Iterable[str]) -> None:
         self._node = node
@@ -59,7 +59,7 @@ class Console:
         node.spawn(keep_samples(node, self._samples), "console")
 
     async def page(self, name: str, number: int) -> str:
-        """One of `PAGES`."""
+        """Render one of `PAGES`."""
         node, why = self._node, self._node.health.why_not_serving()
         links = [
             tag("a", p.title(), href=path_of(p), aria_current="page" if p == name else None) for p in PAGES
@@ -85,7 +85,7 @@ class Console:
         return document(f"{name.title()} · txndb node {node.node}", head, header, silent, main)
 
     async def _names(self) -> Catalog:
-        """The catalogue; the last one that was read where that cannot be now."""
+        """Return the current catalog, or the last one loaded if it cannot be read now."""
         with suppress(TxndbError, TimeoutError):
             async with asyncio.timeout(_CATALOGUE_S):
                 now = self._node.snapshot()
@@ -94,7 +94,7 @@ class Console:
         return self._catalog
 
     def _leader(self, one: RangeDescriptor) -> int:
-        """0: none, or not known here."""
+        """Return the node that leads a range, or 0 if there is none or this node does not know it."""
         slot = self._node.store.slots.get(one.range_id)
         return node_of(slot.replica.leader) if slot is not None else 0
 
@@ -138,7 +138,7 @@ class Console:
         )
 
     def _lease(self, one: RangeDescriptor) -> tuple[object, ...]:
-        """Its state, the term, and the index that is applied here."""
+        """Return a range's lease state, Raft term and applied index on this node."""
         slot = self._node.store.slots.get(one.range_id)
         if slot is None or slot.replica.state is None:
             return "no replica here", "", ""

@@ -1,5 +1,5 @@
-"""The PostgreSQL wire protocol (version 3.0) as a pure codec, both roles: bytes <-> messages, no meaning, no I/O.
+"""The PostgreSQL wire protocol (version 3.0) as a pure codec between bytes and messages, for both sides, without I/O.
 
-`framing` cuts the stream, `frontend` is what clients send, `backend` what servers send. A server feeds
+`framing` splits the stream, `frontend` has the messages of clients and `backend` those of servers. A server feeds
 `frontend.FrontendParser` and writes with the builders of `backend`; a client does the reverse.
 """

@@ -1,4 +1,4 @@
-"""What a backend (server) sends: the builders a server uses, its messages as values, the parser a client uses.
+"""Backend (server) messages: their structs, the builders that a server uses, and the parser that a client uses.
 
 PostgreSQL 15 documentation, chapters 55.7 "Message Formats" and 55.8 "Error and Notice Message Fields". Values are
 bytes in both directions; their encoders and decoders are given from outside.
@@ -66,7 +66,6 @@ class Column(msgspec.Struct, frozen=True):
 
 
 def row_description(columns: Iterable[Column]) -> bytes:
-    """RowDescription."""
     parts = [b""]
     count = 0
     for column in columns:
@@ -80,18 +79,17 @@ def row_description(columns: Iterable[Column]) -> bytes:
 
 
 def parameter_description(oids: Sequence[int]) -> bytes:
-    """ParameterDescription."""
     return message(b"t", len(oids).to_bytes(2, "big") + b"".join(oid.to_bytes(4, "big") for oid in oids))
 
 
 _LENGTHS: Final = tuple(pack_i32(length) for length in range(256))
-"""The length words of short values: an index is cheaper than a pack."""
+"""The length fields of short values are precomputed, because indexing is cheaper than packing."""
 
 _UNROLLED_MAX: Final = 64
 
 
 def row_encoder(encoders: Sequence[Encoder]) -> RowsEncoder:
-    """A function that turns rows into the bytes of their DataRow messages, specialised for these columns."""
+    """Return a function, specialised for these columns, that turns rows into DataRow messages."""
     if not encoders:
         empty = message(b"D", b"\0\0")
         return lambda rows: b"".join([empty for _ in rows])
@@ -143,43 +141,39 @@ def _wide_row_encoder(encoders: tuple[Encoder, ...]) -> RowsEncoder:
 
 @lru_cache(maxsize=1024)
 def command_complete(tag: str) -> bytes:
-    """CommandComplete; the same few tags come again and again."""
+    """Build CommandComplete. It is cached because the same few tags recur."""
     return message(b"C", zstring(tag))
 
 
 def authentication(code: int, data: bytes) -> bytes:
-    """A step of a login: see `Authentication`."""
+    """Build an authentication message; `Authentication` lists the codes."""
     return message(b"R", code.to_bytes(4) + data)
 
 
 def parameter_status(name: str, value: str) -> bytes:
-    """ParameterStatus."""
     return message(b"S", zstring(name) + zstring(value))
 
 
 def notification_response(process_id: int, channel: str, payload: str) -> bytes:
-    """NotificationResponse."""
     return message(b"A", pack_i32(process_id) + zstring(channel) + zstring(payload))
 
 
 def backend_key_data(process_id: int, secret: int) -> bytes:
-    """BackendKeyData: what a CancelRequest must show."""
+    """Build BackendKeyData, which a later CancelRequest must present."""
     return message(b"K", pack_i32(process_id) + secret.to_bytes(4, "big"))
 
 
 def negotiate_protocol_version(minor: int, unrecognized: Sequence[str]) -> bytes:
-    """NegotiateProtocolVersion: the newest version spoken here, major and minor, and the options not known."""
+    """Build NegotiateProtocolVersion with the newest supported version and the unrecognized options."""
     names = b"".join(zstring(name) for name in unrecognized)
     return message(b"v", pack_i32(3 << 16 | minor) + pack_i32(len(unrecognized)) + names)
 
 
 def copy_in_response(column_count: int, binary: bool = False) -> bytes:
-    """CopyInResponse."""
     return message(b"G", _copy_formats(column_count, binary))
 
 
 def copy_out_response(column_count: int, binary: bool = False) -> bytes:
-    """CopyOutResponse."""
     return message(b"H", _copy_formats(column_count, binary))
 
 
@@ -188,17 +182,17 @@ def _copy_formats(column_count: int, binary: bool) -> bytes:
 
 
 def copy_lines(lines: Iterable[bytes]) -> bytes:
-    """One CopyData for each line: clients count on one message a row (55.2.6)."""
+    """Build one CopyData per line, because clients expect one message per row (55.2.6)."""
     return b"".join([b"d" + (len(line) + 4).to_bytes(4, "big") + line for line in lines])
 
 
 def response(kind: bytes, fields: Iterable[tuple[str, str]]) -> bytes:
-    """ErrorResponse (kind E) or NoticeResponse (kind N): one-letter codes and their texts; empty texts are left out."""
+    """Build ErrorResponse (kind E) or NoticeResponse (kind N) from field codes and texts, omitting empty texts."""
     parts = [code.encode() + text.replace("\0", "").encode() + b"\0" for code, text in fields if text]
     return message(kind, b"".join(parts) + b"\0")
 
 
-# what a client reads
+# Messages as a client reads them.
 
 
 class Authentication(msgspec.Struct, frozen=True):
@@ -209,7 +203,7 @@ class Authentication(msgspec.Struct, frozen=True):
 
 
 class BackendKeyData(msgspec.Struct, frozen=True):
-    """What a CancelRequest must show."""
+    """The key that a CancelRequest must present."""
 
     process_id: int
     secret: int
@@ -248,7 +242,7 @@ class NoticeResponse(msgspec.Struct, frozen=True):
 
 
 class NotificationResponse(msgspec.Struct, frozen=True):
-    """LISTEN/NOTIFY."""
+    """A notification sent with NOTIFY."""
 
     process_id: int
     channel: str
@@ -275,7 +269,7 @@ class ReadyForQuery(msgspec.Struct, frozen=True):
 
 
 class RowDescription(msgspec.Struct, frozen=True):
-    """The columns of the rows to come."""
+    """The columns of the rows that follow."""
 
     columns: tuple[Column, ...]
 
@@ -349,7 +343,7 @@ def _fields(data: bytes, at: int, stop: int) -> dict[str, str]:
     fields: dict[str, str] = {}
     while data[at] != 0:
         code = chr(data[at])
-        # an error before the encodings are agreed may be in any encoding; what cannot be read must still be shown
+        # An error sent before the encoding is agreed may be in any encoding, and must still be shown.
         end = data.index(0, at + 1, stop)
         fields[code] = data[at + 1 : end].decode(errors="replace")
         at = end + 1
@@ -398,7 +392,7 @@ def _row_description(data: bytes, at: int, stop: int) -> BackendMessage:
 
 @lru_cache(maxsize=256)
 def _read_columns(data: bytes) -> RowDescription:
-    """A program asks the same few questions again and again: their descriptions are read once."""
+    """Parse a RowDescription. It is cached because programs repeat the same few queries."""
     stop = len(data)
     count = unpack_u16(data, 0)[0]
     at = 2
@@ -471,7 +465,7 @@ _BOUNDS: Final = dict.fromkeys(_DECODERS, 4 * limits.MESSAGE_BYTES_MAX)
 
 
 class BackendParser:
-    """The client's reader of one connection."""
+    """The parser of the messages that a client receives on one connection."""
 
     __slots__ = ("_framer",)
 
@@ -479,5 +473,5 @@ class BackendParser:
         self._framer: Framer[BackendMessage] = Framer(_DECODERS, _BOUNDS)
 
     def feed(self, data: bytes) -> list[BackendMessage | Malformed]:
-        """The messages completed by `data`, in order. Never raises for a peer's bytes."""
+        """Return the messages that `data` completes, in order. Invalid input never raises."""
         return self._framer.feed(data)

@@ -1,17 +1,17 @@
-"""Cutting a byte stream into PostgreSQL messages: type byte, length, body. Shared by both roles.
+"""Splits a byte stream into PostgreSQL messages, for both clients and servers.
 
 PostgreSQL 15 documentation, chapter 55 (Frontend/Backend Protocol), "Message Formats". A message is one type byte,
 a big-endian length that counts itself, and a body. Only the first message of a frontend has no type byte.
 
 Invariants:
-1. What is kept between two calls of `feed` is less than one message, and no message is longer than its bound: memory
-   is bounded by the bounds in `txndb.limits` whatever the peer sends.
-2. A body that cannot be read is one `Malformed` message in its place in the stream (`fatal` False): the stream itself
-   is still in step. So is one that is longer than its bound, once the peer is known: its bytes are dropped as they
-   come. A length or type that cannot be right loses the step: one fatal `Malformed`, then nothing more.
-3. `feed` never raises for a peer's bytes.
+1. Less than one message is buffered between two calls of `feed`, and no message exceeds its limit. So `txndb.limits`
+   bounds the memory, whatever the peer sends.
+2. A body that cannot be parsed becomes a non-fatal `Malformed` in its place, and the stream stays synchronised. So does
+   an oversized message of an authenticated peer, whose bytes are dropped as they arrive. An invalid length or type
+   loses synchronisation: it gives one fatal `Malformed`, then nothing more.
+3. `feed` never raises for invalid input.
 
-It does not know what messages mean, and reads no socket: `server.pg` and `client.connection` drive it.
+This module neither interprets messages nor reads a socket. `server.pg` and `client.connection` drive it.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ pack_header: Final = struct.Struct("!cI").pack
 
 HEADER_BYTES: Final = 5
 DROP_BYTES_MAX: Final = 0x3FFFFFFF
-"""PostgreSQL's own bound on a message: beyond it the length is not one."""
+"""PostgreSQL's own limit on a message. A larger length field is invalid."""
 
 M = TypeVar("M")
 Decoder = Callable[[bytes, int, int], M]
-"""Reads the body data[start:stop] into a message; ValueError, IndexError or struct.error mean it cannot be read."""
+"""A decoder parses the body data[start:stop]. It raises ValueError, IndexError or struct.error if that is malformed."""
 
 
 class Malformed(msgspec.Struct, frozen=True):
-    """A message that could not be read, of type `kind`. After a fatal one the parser stays silent."""
+    """A message of type `kind` that could not be parsed. After a fatal one the parser returns nothing more."""
 
     error: TxndbError
     fatal: bool
@@ -50,18 +50,18 @@ class Malformed(msgspec.Struct, frozen=True):
 
 
 def message(kind: bytes, body: bytes) -> bytes:
-    """One message with its type byte and length."""
+    """Prefix a body with its type byte and length."""
     return pack_header(kind, len(body) + 4) + body
 
 
 def cstring(data: bytes, start: int, stop: int) -> tuple[str, int]:
-    """The zero-terminated string at `start` and the position after it."""
+    """Return the zero-terminated string at `start` and the position after it."""
     end = data.index(0, start, stop)
     return data[start:end].decode(), end + 1
 
 
 def zstring(text: str) -> bytes:
-    """A string as the protocol sends it; a zero inside would end it early, which no text can express."""
+    """Encode a zero-terminated string. A zero inside it is an error, because it would end the string early."""
     raw = text.encode()
     if 0 in raw:
         raise sql_error("22021", "a text sent to a PostgreSQL peer cannot contain a zero character")
@@ -69,7 +69,7 @@ def zstring(text: str) -> bytes:
 
 
 def read_values(data: bytes, at: int, stop: int) -> tuple[list[bytes | None], int]:
-    """The counted values of a row or of a Bind, -1 in place of a length for NULL, and the position after them."""
+    """Return the values of a DataRow or Bind (length -1 is NULL) and the position after them."""
     count = unpack_u16(data, at)[0]
     at += 2
     values: list[bytes | None] = []
@@ -90,13 +90,13 @@ def read_values(data: bytes, at: int, stop: int) -> tuple[list[bytes | None], in
 
 
 def must_end(at: int, stop: int) -> None:
-    """A body must be used up exactly; too short or too long is a violation."""
+    """Raise ValueError unless the body was consumed exactly."""
     if at != stop:
         raise ValueError("message has the wrong length")
 
 
 def unreadable(kind: int, error: Exception) -> TxndbError:
-    """The error for a body that its decoder could not read."""
+    """Return the error for a body that its decoder could not parse."""
     if isinstance(error, UnicodeDecodeError):
         bad = " ".join(f"0x{byte:02x}" for byte in error.object[error.start : error.start + 1])
         return sql_error("22021", f'invalid byte sequence for encoding "UTF8": {bad}')
@@ -112,7 +112,7 @@ def _converting(kind: int, decoder: Decoder[M], convert: Callable[[int, bytes], 
 
 
 class Framer(Generic[M]):
-    """Cuts a stream and decodes each body by its type. `bounds` gives the largest length field per type."""
+    """Splits a stream into messages and decodes them. `length_limits` has the largest length field for each type."""
 
     __slots__ = (
         "_bounds",
@@ -136,8 +136,7 @@ class Framer(Generic[M]):
         self._utf8_decoders = decoders
 
     def convert_strings(self, convert: Callable[[int, bytes], bytes] | None) -> None:
-        """The peer's strings are not UTF-8 from now on: `convert` makes a message's body so, by its type. None: they
-        are again."""
+        """From now on, transcode message bodies to UTF-8 with `convert(kind, body)`. None turns transcoding off."""
         self._decoders = self._utf8_decoders
         if convert is not None:
             self._decoders = {
@@ -145,17 +144,17 @@ class Framer(Generic[M]):
             }
 
     def widen(self, bounds: dict[int, int]) -> None:
-        """The peer is known: other bounds hold, and a message beyond its bound ends the message, not the stream."""
+        """Apply the limits of an authenticated peer. An oversized message is now dropped without ending the stream."""
         self._bounds = bounds
         self._drop_max = DROP_BYTES_MAX
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes of an unfinished message."""
+        """The number of buffered bytes of an unfinished message."""
         return len(self._buffer)
 
     def feed(self, data: bytes) -> list[M | Malformed]:
-        """The messages completed by `data`, in order."""
+        """Return the messages that `data` completes, in order."""
         buffer = self._buffer
         if self._dropping:
             dropped = min(self._dropping, len(data))

@@ -1,13 +1,13 @@
-"""What a frontend (client) sends: its messages as values, the parser a server uses, the builders a client uses.
+"""Frontend (client) messages: their structs, the parser that a server uses, and the builders that a client uses.
 
 PostgreSQL 15 documentation, chapter 55.7 "Message Formats". `FrontendParser.feed(bytes)` gives messages; functions
-named after the messages give bytes. Parameter values stay bytes: what they mean is not this layer's business.
+named after the messages give bytes. Parameter values stay bytes: this layer does not interpret them.
 
 Invariants:
 1. The first message has no type byte and at most `STARTUP_BYTES_MAX` bytes; SSLRequest and GSSENCRequest are answered
    and followed by another first message; the parser goes on to typed messages after `Startup` alone.
 2. Statements are bounded by `statement_bytes`, other messages by `message_bytes`, messages of fixed size by that size
-   (`framing` invariant 1). Before `trusted()` was called no message may exceed UNTRUSTED_BYTES_MAX.
+   (`framing` invariant 1). Before `trust_peer()` was called no message may exceed UNTRUSTED_BYTES_MAX.
 3. Counts in a body are never trusted for an allocation: each counted item must be there.
 """
 
@@ -66,7 +66,7 @@ class CancelRequest(msgspec.Struct, frozen=True):
 
 
 class Startup(msgspec.Struct, frozen=True):
-    """The first real message: protocol version and run-time parameters."""
+    """StartupMessage, with the protocol version and run-time parameters."""
 
     major: int
     minor: int
@@ -143,17 +143,17 @@ class CopyDone(msgspec.Struct, frozen=True):
 
 
 class CopyFail(msgspec.Struct, frozen=True):
-    """The client gives up its COPY FROM STDIN."""
+    """The client aborts its COPY FROM STDIN."""
 
     reason: str
 
 
 class FunctionCall(msgspec.Struct, frozen=True):
-    """The obsolete fast-path call; parsed only to be refused in step."""
+    """The obsolete fast-path call. It is parsed only so that it can be refused without losing synchronisation."""
 
 
 class Terminate(msgspec.Struct, frozen=True):
-    """The client leaves."""
+    """The client closes the connection."""
 
 
 FirstMessage = SSLRequest | GSSENCRequest | CancelRequest | Startup
@@ -277,7 +277,7 @@ _EMPTY: Final = dict.fromkeys(map(ord, "SHcX"), 4)
 
 
 def _bounds(message_bytes: int, statement_bytes: int) -> dict[int, int]:
-    """The largest length field per type; a statement's message holds its name and terminators as well."""
+    """Return the largest length field for each type. For a statement it includes the name and the terminators."""
     statements = dict.fromkeys(map(ord, "QP"), min(statement_bytes, message_bytes))
     return {**statements, **dict.fromkeys(map(ord, "Bd"), message_bytes), **_SMALL, **_EMPTY}
 
@@ -287,7 +287,7 @@ _UNTRUSTED_BOUNDS: Final = {kind: min(bound, UNTRUSTED_BYTES_MAX) for kind, boun
 
 
 class FrontendParser:
-    """The server's reader of one connection. Starts at the untyped first message."""
+    """The parser of the messages that a server receives on one connection, beginning with the untyped first one."""
 
     __slots__ = ("_bounds", "_dead", "_first", "_framer", "_started")
 
@@ -299,20 +299,20 @@ class FrontendParser:
         self._framer: Framer[FrontendMessage] = Framer(_DECODERS, _UNTRUSTED_BOUNDS)
 
     def trusted(self) -> None:
-        """The peer was authenticated: from now on full-size messages are allowed."""
+        """Allow full-size messages, now that the peer is authenticated."""
         self._framer.widen(self._bounds)
 
     def convert_strings(self, convert: Callable[[int, bytes], bytes] | None) -> None:
-        """The peer's strings are not UTF-8 from now on, or are again: see `Framer`."""
+        """Turn transcoding of the peer's strings on or off; see `Framer.convert_strings`."""
         self._framer.convert_strings(convert)
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes of an unfinished message."""
+        """The number of buffered bytes of an unfinished message."""
         return len(self._first) + self._framer.buffered_bytes
 
     def feed(self, data: bytes) -> list[FrontendMessage | Malformed]:
-        """The messages completed by `data`, in order. Never raises for a peer's bytes."""
+        """Return the messages that `data` completes, in order. Invalid input never raises."""
         if self._started:
             return self._framer.feed(data)
         if self._dead:
@@ -370,38 +370,35 @@ def _startup_parameters(body: bytes) -> dict[str, str]:
     return dict(zip(texts[::2], texts[1::2], strict=True))
 
 
-# builders, the client's side
+# Builders that a client uses.
 
 
 def startup(parameters: dict[str, str]) -> bytes:
-    """StartupMessage for protocol 3.0."""
+    """Build a StartupMessage for protocol 3.0."""
     pairs = b"".join(zstring(name) + zstring(value) for name, value in parameters.items())
     body = pack_i32(PROTOCOL_3_0) + pairs + b"\0"
     return pack_i32(len(body) + 4) + body
 
 
 def ssl_request() -> bytes:
-    """SSLRequest."""
     return pack_i32(8) + pack_i32(SSL_CODE)
 
 
 def cancel_request(process_id: int, secret: int) -> bytes:
-    """CancelRequest, sent over a connection of its own."""
+    """Build a CancelRequest, which is sent over a separate connection."""
     return pack_i32(16) + pack_i32(CANCEL_CODE) + pack_i32(process_id) + secret.to_bytes(4, "big")
 
 
 def password(data: bytes) -> bytes:
-    """PasswordMessage or a SASL response; a clear-text password brings its own terminator."""
+    """Build a PasswordMessage or a SASL response. A clear-text password must include its terminator."""
     return message(b"p", data)
 
 
 def query(sql: str) -> bytes:
-    """Query."""
     return message(b"Q", zstring(sql))
 
 
 def parse(name: str, sql: str, param_oids: tuple[int, ...] = ()) -> bytes:
-    """Parse."""
     oids = b"".join(oid.to_bytes(4, "big") for oid in param_oids)
     return message(b"P", zstring(name) + zstring(sql) + len(param_oids).to_bytes(2, "big") + oids)
 
@@ -413,7 +410,7 @@ def bind(
     param_formats: tuple[int, ...] = (),
     result_formats: tuple[int, ...] = (),
 ) -> bytes:
-    """Bind; formats: none = all text, one = for all, else one each."""
+    """Build Bind. No format codes mean all text, a single code applies to all values, or else each value has one."""
     parts = [
         zstring(portal),
         zstring(statement),
@@ -440,7 +437,6 @@ def describe(kind: str, name: str) -> bytes:
 
 
 def execute(portal: str, max_rows: int = 0) -> bytes:
-    """Execute."""
     return message(b"E", zstring(portal) + pack_i32(max_rows))
 
 
@@ -450,12 +446,11 @@ def close(kind: str, name: str) -> bytes:
 
 
 def copy_data(data: bytes) -> bytes:
-    """CopyData, either direction."""
+    """Build CopyData, for either direction."""
     return message(b"d", data)
 
 
 def copy_fail(reason: str) -> bytes:
-    """CopyFail."""
     return message(b"f", zstring(reason))
 
 

@@ -1,1 +1,1 @@
-"""The real body: event loop, disks, sockets, gRPC, CLI."""
+"""The real environment of a node: event loop, disks, sockets, gRPC and command line."""

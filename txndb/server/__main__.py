@@ -1,4 +1,4 @@
-"""`python -m txndb.server start …`: a node without the rest of the program, for processes that start others."""
+"""`python -m txndb.server start …` runs a node without the rest of the CLI, for programs that spawn nodes."""
 
 from txndb.server.cli import main
 

@@ -1,4 +1,4 @@
-"""The size of RocksDB's block cache where `--cache` is not given."""
+"""The default size of RocksDB's block cache, used when `--cache` is not given."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ _OWN_CGROUP: Final = Path("/proc/self/cgroup")
 
 
 def default_cache_bytes() -> int:
-    """An eighth of the memory that one node can expect: the machine's divided by its cores, since it may run a node on
-    each, or the limit of the process's container or service if that is lower."""
+    """Return an eighth of the memory that one node can expect. That is the machine's memory divided by its cores, since
+    each core may run a node, or the limit of the process's container or service if that is lower."""
     machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return max(CACHE_BYTES_MIN, min([machine // (os.cpu_count() or 1), *_cgroup_limits()]) // SHARE)
 

@@ -1,11 +1,10 @@
-"""What a node is started with: addresses, data directory, time source – checked before anything is opened.
+"""The options of a node (addresses, data directory, time source), which are checked before anything is opened.
 
-An address is HOST:PORT, or a port on loopback.
-Without a port, or with port 0, a free one is taken and remembered in the data directory, so
-that a restart comes back where its peers and clients look for it. Without the option at all the well-known port is
-tried first.
+An address is HOST:PORT, or a port on loopback. Without a port, or with port 0, a free port is chosen and recorded in
+the data directory, so that a restarted node listens where its peers and clients expect it. Without the option at all,
+the well-known port is tried first.
 
-A listener that other machines can reach needs `--certs`, or `--insecure`.
+A listener that other machines can reach needs `--certs` or `--insecure`.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class ConfigError(StoreError, sqlstate="F0000"):
 
 @dataclass(frozen=True)
 class Listener:
-    """Where to listen. `port` 0: any free port. `fallback`: any free one too if `port` is taken."""
+    """An address to listen on. Any free port is used if `port` is 0, or if it is taken and `fallback` is set."""
 
     host: str
     port: int
@@ -58,22 +57,22 @@ class ServerConfig:
     drain_timeout_s: float = DRAIN_S
     limits: NodeLimits = field(default_factory=NodeLimits)
     settings: dict[str, str] = field(default_factory=dict)
-    """What session parameters are at this node where the client does not say."""
+    """This node's defaults for session parameters."""
     stop_with_stdin: bool = False
     """Stop when standard input ends: a node then never outlives the program that started it."""
     hold_version: int | None = None
-    """The cluster's version does not rise above it, so that the way back to an earlier release stays open."""
+    """The cluster version does not rise above this, so that a downgrade remains possible."""
     certs: Path | None = None
-    """The directory of certificates: with it all ports speak TLS."""
+    """The certificate directory. If it is set, all ports use TLS."""
     hba: Path | None = None
-    """The rules for clients, instead of the default ones."""
+    """A pg_hba.conf that replaces the default rules."""
     cache_bytes: int | None = None
-    """The size of RocksDB's block cache. None: what suits the machine."""
+    """The size of RocksDB's block cache. None derives it from the machine's memory."""
     init: bool = False
-    """Whether an empty node founds the cluster once all nodes of `join` have said that they are in none."""
+    """Whether an empty node bootstraps the cluster once all nodes of `join` have reported that they are in none."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
-        """The three listeners, with what the data directory remembers filled in; `ConfigError` if one may not be."""
+        """Return the three listeners, using the recorded addresses as defaults. Raise `ConfigError` for a bad one."""
         found = {name: self._listener(name, remembered.get(name)) for name in DEFAULT_PORTS}
         if self.insecure and self.certs:
             raise ConfigError("--certs and --insecure exclude each other")
@@ -106,7 +105,7 @@ class ServerConfig:
 
 
 def lasting_ports() -> list[int]:
-    """Some to try, below those of outgoing connections: one of these might take a port while its node is down."""
+    """Return ports to try below the ephemeral range, where an outgoing connection could take a stopped node's port."""
     return random.SystemRandom().sample(range(10_000, 15_000), 32)
 
 
@@ -121,7 +120,7 @@ def is_loopback(host: str) -> bool:
 
 
 def parse_advertise(text: str) -> str:
-    """Check "host" or "host:port": what other members would be told, and would have to dial."""
+    """Validate "host" or "host:port" as an address that other nodes can connect to."""
     try:
         _, port = parse_address(text if ":" in text else f"{text}:{DEFAULT_PORTS['rpc']}")
     except ProtocolError as e:
@@ -148,8 +147,10 @@ _US: Final = {"us": 1, "ms": 1000, "s": 1_000_000, "min": 60_000_000, "h": 3_600
 
 
 def parse_limits(texts: Sequence[str]) -> NodeLimits:
-    """Parse NAME=VALUE each: `connections=200`, `transaction_bytes=16MB`, `lock_wait=30s`. `ConfigError` for a name
-    that there is not, or a value that is no number of its unit or beyond what other parts rely on."""
+    """Parse NAME=VALUE items such as `connections=200`, `transaction_bytes=16MB` or `lock_wait=30s`.
+
+    Raise `ConfigError` for an unknown name, a value that is not a number in the limit's unit, or one out of range.
+    """
     known = {name.removesuffix("_us"): name for name in NodeLimits.__struct_fields__}
     given: dict[str, int] = {}
     for text in texts:
@@ -179,7 +180,7 @@ def parse_cache(text: str) -> int:
 
 
 def parse_settings(texts: Sequence[str]) -> dict[str, str]:
-    """Parse PARAMETER=VALUE each, as SET takes it."""
+    """Parse PARAMETER=VALUE items, which are checked as SET checks them."""
     settings = Settings({})
     found: dict[str, str] = {}
     for text in texts:

@@ -3,12 +3,12 @@
     Program thread                       node thread
     driver --- one end of a socketpair   PgServer.attach(other end) -> Session -> ranges
 
-The driver speaks pgwire over the pair as it would over a socket, so embedded and remote behave alike; nothing
+The driver uses pgwire over the pair as it would over a socket, so embedded and remote behave alike; nothing
 listens, and the node has no peers (`NoPeers`). Memory: engine and log in memory. Directory: the same files as a node
 started by `txndb start`, locked in the same way, so a program and a server never share one.
 
-Invariants: 1. `open_embedded` returns after the node serves, or raises what kept it. 2. `close` is idempotent, ends
-every connection, waits for the disk, and runs at interpreter exit if the program forgot it.
+Invariants: 1. `open_embedded` returns after the node serves, or raises the start-up error. 2. `close` is idempotent,
+ends every connection, waits for the disk, and runs at interpreter exit if the program forgot it.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ DRAIN_S: Final = 2.0
 
 
 class NoPeers:
-    """The `Transport` of a node that is alone."""
+    """The `Transport` of a node without peers."""
 
     def start(self, node: NodeId, incarnation: int, cluster_id: bytes, receiver: Receiver) -> None:
         return
@@ -86,7 +86,7 @@ class Embedded:
         atexit.register(self.close)
 
     def connect(self) -> socket.socket:
-        """A connected socket that speaks pgwire; its other end is the node's."""
+        """Return a socket that is connected to the node's pgwire server."""
         loop, pg = self._loop, self._pg
         if loop is None or pg is None or not self._thread.is_alive():
             raise ShutdownError("the embedded node is closed")
@@ -94,7 +94,7 @@ class Embedded:
         theirs.setblocking(False)
         try:
             asyncio.run_coroutine_threadsafe(pg.attach(theirs), loop).result()
-        except RuntimeError:  # the loop was closed between the look and the call
+        except RuntimeError:  # the loop was closed between the check and the call
             ours.close()
             theirs.close()
             raise ShutdownError("the embedded node is closed") from None
@@ -148,7 +148,7 @@ class Embedded:
             await self._stop.wait()
 
     async def _close_connections(self) -> None:
-        """Those that the end of the node has ended."""
+        """Close the connections that were still waiting when the node stopped."""
         if self._pg is not None:
             await self._pg.close()
 
@@ -159,7 +159,7 @@ class Embedded:
         return await Node.open(body, NodeOptions())
 
     def _on_fatal(self, error: BaseException) -> None:
-        """The node may not go on, but the program may: its connections break and say so."""
+        """Stop the node but not the program, whose connections fail with an error."""
         self._event(f"fatal: {error}; the embedded node stops")
         self._error = error
         if self._loop is not None and self._stop is not None:

@@ -1,8 +1,8 @@
-"""The real body: what `txndb.cluster.environment.Body` names, on this machine.
+"""The real implementation of `txndb.cluster.environment.Environment`.
 
-Two workers: one for the Raft log, whose syncs everybody waits for, one for the engine's, which may be long. Engine and
-disk are RocksDB and files, or memory for both, without workers: a log that outlived its engine could not be
-opened (P7).
+It has two workers: one for the Raft log, whose syncs every write waits for, and one for the engine, whose syncs may be
+long. Engine and log are either RocksDB and files, or both in memory without workers, because a log that outlived its
+engine could not be opened (P7).
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from txndb.storage.engine import Engine
 
 EXIT_FATAL: Final = 3
 LAST_LINES: Final[deque[str]] = deque(maxlen=1000)
-"""Of this process's log."""
+"""The most recent lines of this process's log."""
 
 
 def stderr_event(message: str) -> None:
-    """One line of a node's log, with the time in UTC."""
+    """Write one line of the node's log, with the time in UTC."""
     now_ns = time.time_ns()
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now_ns // 1_000_000_000))
     line = f"{stamp}.{now_ns // 1_000_000 % 1000:03d}Z {one_line(message)}"
@@ -47,7 +47,7 @@ def stderr_event(message: str) -> None:
 
 
 def end_process(error: BaseException) -> None:
-    """Stop here and now: what the disk holds may not be what was written, so nothing more is sent or said."""
+    """Exit immediately. The disk may not hold what was written, so the node must send nothing more."""
     stderr_event(f"fatal: {error or type(error).__name__}; the node stops")
     os._exit(EXIT_FATAL)
 
@@ -55,11 +55,10 @@ def end_process(error: BaseException) -> None:
 def exception_handler(
     fatal: Callable[[BaseException], None],
 ) -> Callable[[asyncio.AbstractEventLoop, dict[str, Any]], None]:
-    """What the loop does with an exception nobody caught.
+    """Return the event loop's handler for uncaught exceptions.
 
-    In a callback, or of a kind that says that state is wrong, it is fatal: a step that ended half-way must not be
-    followed by others (rule P1 for a failed write). One of a connection or of a forgotten task is that connection's
-    or task's end.
+    An exception is fatal if it comes from a callback or indicates corrupt state, because no step may follow a
+    half-finished one (rule P1 for a failed write). Any other exception ends only its connection or unawaited task.
     """
 
     def handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -75,7 +74,7 @@ def exception_handler(
 
 
 class SystemRandom:
-    """The operating system's chance."""
+    """Randomness from the operating system."""
 
     def __init__(self) -> None:
         self._random = random.SystemRandom()
@@ -85,7 +84,7 @@ class SystemRandom:
 
 
 class RealEnvironment:
-    """Everything a real node is given. `data` None: all of it in memory."""
+    """The environment of a real node. If `data` is None, everything is in memory."""
 
     def __init__(
         self,
@@ -110,7 +109,7 @@ class RealEnvironment:
         self._event = event
         self._fatal = fatal
         self.has_peers: Callable[[], bool] = bool
-        """Whether others could rebuild what this node holds."""
+        """Whether other nodes exist that could rebuild this node's data."""
         self.log_disk: Disk = self._open_disk()
 
     def open_engine(self) -> Engine:
@@ -127,7 +126,7 @@ class RealEnvironment:
         )
 
     def open_scratch(self) -> Scratch:
-        """A temporary file, whose worker starts with the first of them."""
+        """Open a temporary file. The worker for such files starts with the first one."""
         if self._scratch_io is None:
             self._scratch_io = ThreadIo("txndb-scratch")
             self._workers += (self._scratch_io,)
@@ -145,7 +144,7 @@ class RealEnvironment:
         self._fatal(error)
 
     async def close(self) -> None:
-        """End the workers, after what they were given."""
+        """Stop the workers after their queued calls."""
         for worker in self._workers:
             await worker.close()
 

@@ -1,8 +1,8 @@
-"""Decides whether an empty node that was started with `--init` founds a cluster or joins one.
+"""Decides whether an empty node that was started with `--init` bootstraps a cluster or joins one.
 
 A service manager starts a node with the same options every time, also after its disk was lost. Such a node must not
-found a second cluster. So it founds one only when every other node of `--join` has said that it is empty too. While one
-is silent it waits, because that node may have the cluster's data.
+bootstrap a second cluster. So it bootstraps only when every other node of `--join` has reported that it is empty too.
+While one does not answer, the node waits, because that one may have the cluster's data.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from txndb.server.config import ConfigError
 METHOD: Final = "founding"
 EMPTY: Final = b"empty"
 FOUNDER: Final = b"founder"
-"""What a node without an identity answers, depending on whether it has `--init` itself."""
+"""The answers of an empty node: FOUNDER if it has `--init`, EMPTY if not."""
 
 
 async def must_found(transport: Transport, others: Sequence[str], event: Callable[[str], None]) -> bool:
@@ -43,7 +43,7 @@ async def must_found(transport: Transport, others: Sequence[str], event: Callabl
 
 
 async def _ask(transport: Transport, address: str) -> bytes | None:
-    """The id of a member's cluster, what an empty node says, or None."""
+    """Return the node's cluster id, EMPTY or FOUNDER, or None if it does not answer."""
     for method in ("cluster-id", METHOD):
         try:
             return await transport.call(address, method, b"", CHECK_TIMEOUT_US)

@@ -1,7 +1,7 @@
-"""Memory that is free goes back to the system.
+"""Returns free heap memory to the operating system.
 
-The C library keeps what was freed between blocks that are in use: after a large load a node would stay at three times
-the size it needs. `malloc_trim` gives such pages back; it exists in glibc, elsewhere nothing is done.
+The C library holds on to free pages between blocks that are in use, so after a large load a node would stay at three
+times the size it needs. `malloc_trim` releases such pages. It exists only in glibc; elsewhere nothing is done.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ import os
 from typing import Final
 
 LOOK_EVERY_S: Final = 20.0
-"""A look may hold up the node for a tenth of a second, if there is much to give back."""
+"""A trim may stall the node for a tenth of a second if there is much to release."""
 LOOK_RARELY_S: Final = 60.0
-"""Where the last looks found little."""
+"""The interval grows to this while trims release little."""
 GROWTH_BYTES: Final = 32 * 1024 * 1024
-"""A process that is larger than at its start by so much is looked through."""
+"""The heap is trimmed only if the process has grown by this much since its start."""
 FOUND_BYTES_MIN: Final = 8 * 1024 * 1024
 
 
 def resident_bytes() -> int:
-    """What the process has in memory; 0 where the system does not say."""
+    """Return the process's resident memory, or 0 if the system does not report it."""
     try:
         with open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
@@ -30,7 +30,7 @@ def resident_bytes() -> int:
 
 
 async def give_back() -> None:
-    """Look after the heap for as long as the node runs."""
+    """Trim the heap periodically for as long as the node runs."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     begun = resident_bytes()
     pause_s = LOOK_EVERY_S

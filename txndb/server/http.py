@@ -50,7 +50,7 @@ _HEADERS: Final = {
 
 
 class HttpSource:
-    """What the pages show; filled by the node's start-up."""
+    """The callbacks that provide the pages' data. The node's start-up supplies them."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class HttpSource:
         console: Console | None = None,
     ) -> None:
         self.trouble = trouble
-        """Why the node cannot serve although it takes connections; empty if it can."""
+        """Returns why the node cannot serve although it accepts connections, or "" if it can."""
         self.console = console
         self.serving = serving
         self.status = status
@@ -69,7 +69,7 @@ class HttpSource:
 
 
 class _Collector:
-    """The node's numbers as Prometheus families; a name ending in _total is a counter."""
+    """Exposes the node's metrics to Prometheus. A name that ends in _total is a counter."""
 
     def __init__(self, source: HttpSource) -> None:
         self._source = source
@@ -90,7 +90,7 @@ def process_metrics() -> dict[str, float]:
 
 
 def resident_bytes() -> int:
-    """This process's resident memory; the peak where the platform does not tell the present one."""
+    """Return this process's resident memory, or its peak if the platform does not report the current value."""
     try:
         return resident_bytes_of(os.getpid())
     except OSError:
@@ -106,7 +106,7 @@ def resident_bytes_of(pid: int) -> int:
 
 def _console_routes(console: Console, local: bool) -> list[Route]:
     async def page(name: str, request: Request) -> Response:
-        # Else any web site could read statements here, by pointing a name of its own at this machine.
+        # Without this check, any web site could read statements here through DNS rebinding.
         host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
         if local and not is_loopback(host):
             return PlainTextResponse("the console answers to localhost and 127.0.0.1 only\n", 403)
@@ -123,7 +123,7 @@ def _console_routes(console: Console, local: bool) -> list[Route]:
 
 
 def make_app(source: HttpSource, local: bool = True) -> Starlette:
-    """All pages. `local`: the listener is on loopback."""
+    """Build the application with all pages. `local` says that the listener is on loopback."""
     registry = CollectorRegistry()
     registry.register(_Collector(source))
 
@@ -149,12 +149,12 @@ def make_app(source: HttpSource, local: bool = True) -> Starlette:
 
 
 def _plain(value: object) -> object:
-    """JSON for what msgspec does not know by itself."""
+    """Encode a value that msgspec does not support as its string."""
     return str(value)
 
 
 class _Connection(H11Protocol):
-    """One client. One too many ends the oldest: whoever keeps connections open cannot keep a health check out."""
+    """An HTTP connection. Above the limit the oldest is closed, so that idle clients cannot block a health check."""
 
     def __init__(self, encrypt: Callable[[asyncio.Transport], TlsLayer] | None, **of_uvicorn: Any) -> None:
         super().__init__(**of_uvicorn)
@@ -188,7 +188,7 @@ def _encrypt(
 
 
 class _Server(uvicorn.Server):
-    """uvicorn, leaving the process's signals to the node."""
+    """A uvicorn server that leaves the process's signals to the node."""
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -196,7 +196,7 @@ class _Server(uvicorn.Server):
 
 
 class HttpServer:
-    """The listener of one node. With `certificates` it speaks TLS, and the `gate` decides who reads."""
+    """A node's HTTP listener. With `certificates` it uses TLS, and `authenticator` checks the logins."""
 
     def __init__(
         self,
@@ -222,7 +222,7 @@ class HttpServer:
         config = uvicorn.Config(
             app,
             http=cast(Any, partial(_Connection, encrypt)),
-            proxy_headers=False,  # a header must not choose the address that the rules judge
+            proxy_headers=False,  # A header must not choose the address that pg_hba.conf rules match.
             lifespan="off",
             log_config=None,
             access_log=False,

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 Commands = dict[str, tuple[str, str, str]]
-"""Name -> module, attribute there, and one line of help."""
+"""Maps a command's name to its module, its attribute there, and one line of help."""
 
 
 class LazyGroup(click.Group):

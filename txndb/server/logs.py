@@ -1,4 +1,4 @@
-"""Keeping a log readable whatever clients call themselves: one event is one line, and no terminal obeys it."""
+"""Log formatting that is safe for client-supplied text: one line per event, without terminal control characters."""
 
 from __future__ import annotations
 
@@ -20,12 +20,13 @@ def one_line(text: str) -> str:
 
 
 def quoted(text: str) -> str:
-    """As a JSON string, so that it cannot pose as the next field."""
+    """Quote text as a JSON string, so that it cannot pose as the next field."""
     return json.dumps(text[:QUOTED_CHARS_MAX], ensure_ascii=False)
 
 
 class LineFormatter(logging.Formatter):
-    """For `logging`. A traceback keeps its lines, but none of them begins like an event."""
+    """A `logging` formatter that writes one line per event. A traceback keeps its lines, but none looks like an
+    event."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         return one_line(super().formatMessage(record))
@@ -36,7 +37,7 @@ class LineFormatter(logging.Formatter):
 
 
 class RateLimitedLog:
-    """For what happens again and again, and is worth a line a minute."""
+    """Limits a recurring event to one log line per minute."""
 
     def __init__(self) -> None:
         self._said_s: dict[object, float] = {}

@@ -1,19 +1,17 @@
-"""A node's life as a process: lock and check, listen, recover, join or bootstrap, serve, drain, stop.
+"""The lifecycle of a node process: lock and check, listen, recover, join or bootstrap, serve, drain, stop.
 
-Order of the start, each step undone by the steps of `stop` in reverse:
-1. the limit of open files is raised, the data directory locked and its remembered addresses read; options that make no
-   sense end here;
-2. the --rpc address is bound: from now on its port is known and can be given to peers;
-3. `Node.open` recovers log and engine; `Node.start` bootstraps or joins, and returns when the node can serve;
-4. SQL and HTTP listen; the ready line is printed, the ready file written.
+Start-up runs in this order, and `stop` undoes the steps in reverse:
+1. The limit of open files is raised, the data directory is locked and its recorded addresses are read. Invalid options
+   fail here.
+2. The --rpc address is bound, so its port is known and can be given to peers.
+3. `Node.open` recovers log and engine. `Node.start` bootstraps or joins, and returns when the node can serve.
+4. SQL and HTTP listen. The ready line is printed and the ready file is written.
+On SIGTERM or SIGINT, health checks start to fail, SQL refuses new clients and lets transactions end, the node transfers
+its leases, peers and workers close, and the lock is released. A second signal ends the process at once.
 
-Order of the stop (SIGTERM, SIGINT): health says no; SQL takes no new client and lets transactions end; the node
-hands its leases over; peers and workers close; the lock goes. A second signal ends the process at once.
-
-Exit codes: 0 after a graceful stop, 1 when the node could not start (one line says why), 3 when it met what it must
-not survive (a failed sync, corruption), 130 after a second signal. Latency: the start's garbage is frozen and
-collections are made rare; the interpreter's switch interval is short, for the worker that returns from a
-sync needs the lock at once.
+The exit code is 0 after a graceful stop, 1 if the node could not start (one line says why), 3 after a fatal error (a
+failed sync, corruption), and 130 after a second signal. For low latency, the objects created at start-up are frozen,
+garbage collections are rare, and the thread switch interval is short: a worker needs the GIL as soon as a sync returns.
 """
 
 from __future__ import annotations
@@ -59,7 +57,7 @@ FAREWELL_S: Final = 1.0
 
 
 class ReadyInfo(msgspec.Struct, frozen=True):
-    """What the ready file holds, and the ready line says."""
+    """The contents of the ready file and of the ready line."""
 
     pid: int
     version: str
@@ -81,14 +79,14 @@ class ReadyInfo(msgspec.Struct, frozen=True):
 
 
 async def look(host: str, port: int) -> int:
-    """Whether one could listen there; `OSError` if not."""
+    """Check that an address can be bound and return its port, or raise `OSError`."""
     server = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, reuse_address=True)
     server.close()
     return port
 
 
 class NodeProcess:
-    """One running node and everything around it."""
+    """A running node with its data directory, transport and listeners."""
 
     def __init__(self, config: ServerConfig) -> None:
         self.config = config
@@ -132,9 +130,9 @@ class NodeProcess:
         rpc_at = listeners["rpc"]
         members = [parse_address(address) for address in config.join]
         if rpc_at.fallback and any(port == rpc_at.port and is_loopback(host) for host, port in members):
-            rpc_at = Listener(rpc_at.host, 0)  # the default port is the member's that this node is to join
+            rpc_at = Listener(rpc_at.host, 0)  # The default port belongs to the node that this one joins.
         for name in ("sql", "http"):
-            await self._bind(name, listeners[name], look)  # before anything is founded or joined
+            await self._bind(name, listeners[name], look)  # Fail before bootstrapping or joining.
         rpc = await self._bind("rpc", rpc_at, transport.listen)
         self._body = body = RealEnvironment(self._data, source, transport, cache_bytes=config.cache_bytes)
         body.has_peers = lambda: bool(transport.peers)
@@ -155,13 +153,13 @@ class NodeProcess:
         return self.ready
 
     async def retired(self) -> None:
-        """Return when the node is decommissioned, and whoever watches that through it had time to see it."""
+        """Return when the node is decommissioned and clients that watch the progress through it had time to see so."""
         assert self._node is not None
         await self._node.retired.wait()
         await asyncio.sleep(FAREWELL_S)
 
     async def stop(self, drain: bool = True) -> None:
-        """Stop in the order of the module's head; without `drain` nobody is waited for."""
+        """Stop in the order that the module's docstring gives. Without `drain`, do not wait for clients or leases."""
         self.serving = False
         if self._advice is not None:
             self._advice.cancel()
@@ -230,7 +228,7 @@ class NodeProcess:
         return await self._bind("http", listener, self._http.start)
 
     async def _bind(self, name: str, listener: Listener, start: Callable[[str, int], Awaitable[int]]) -> str:
-        """Start a listener; its address. If a default port is taken, a free one is used."""
+        """Start a listener and return its address. If a default port is taken, use a free one."""
         given = [listener.port] if listener.port else []
         ports = given if given and not listener.fallback else [*given, *lasting_ports(), 0]
         while True:
@@ -243,7 +241,8 @@ class NodeProcess:
                     raise StoreError(f"cannot listen on --{name} {where}: {errno_text(e)}") from None
 
     async def _to_join(self, node: Node, transport: ServerTransport, rpc: str) -> list[str]:
-        """The addresses through which the node joins or finds its cluster. Without any, an empty node founds one."""
+        """Return the addresses through which the node joins or finds its cluster. With none, an empty node
+        bootstraps."""
         from txndb.server import founding
 
         others = self._others(node, rpc)
@@ -257,7 +256,7 @@ class NodeProcess:
         )
 
     def _others(self, node: Node, rpc: str) -> list[str]:
-        """--join without this node's own address, so that all nodes may be given one list."""
+        """Return --join without this node's own address, so that all nodes may be given the same list."""
         own = {rpc, self._advertised(rpc)}
         host, port = parse_address(rpc)
         if host in ("0.0.0.0", "127.0.0.1", "localhost"):
@@ -269,7 +268,7 @@ class NodeProcess:
         return others
 
     def _advertised(self, rpc: str) -> str:
-        """The address peers are told: --advertise, else where we listen, with this host's name for a wildcard."""
+        """Return --advertise, or else the listening address with this host's name in place of a wildcard."""
         host, _, port = rpc.rpartition(":")
         given = self.config.advertise
         if given is not None:
@@ -299,19 +298,19 @@ class NodeProcess:
 
 
 def join_address(host: str, port: int) -> str:
-    """ "host:port", with brackets around an IPv6 address."""
+    """Return "host:port", with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def errno_text(error: OSError) -> str:
-    """The operating system's words for an error, without asyncio's around them."""
+    """Return the operating system's text for an error, without asyncio's additions."""
     if isinstance(error, socket.gaierror):  # its numbers are not errno's
         return error.strerror or str(error)
     return os.strerror(error.errno) if error.errno else str(error)
 
 
 def tune_interpreter() -> None:
-    """After the start: what exists now stays, so no collection looks at it again."""
+    """Shorten the thread switch interval, and exempt the objects created at start-up from garbage collection."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.collect(0)
     gc.freeze()
@@ -356,7 +355,7 @@ async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> 
 
 
 def log_to_stderr() -> None:
-    """What libraries and asyncio log looks like the node's own lines."""
+    """Format the log records of libraries and asyncio like the node's own lines."""
     handler = logging.StreamHandler()
     formatter = LineFormatter("%(asctime)s.%(msecs)03dZ %(message)s", "%Y-%m-%dT%H:%M:%S")
     formatter.converter = time.gmtime
@@ -377,7 +376,7 @@ def stop_at_end_of_input(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -
 
 
 def run_node(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> tuple[int, str]:
-    """Run a node in this process; the exit code, and the line that says why if it is not 0."""
+    """Run a node in this process. Return the exit code and, if it is not 0, a one-line reason."""
     log_to_stderr()
     umask = os.umask(0o077)  # RocksDB has no option for the mode of its files
     try:
@@ -393,13 +392,13 @@ def run_node(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> tup
 
 
 def explain(error: TxndbError) -> str:
-    """An error as one line, its hint behind it."""
+    """Format an error with its detail and hint as one line."""
     parts = [error.message, error.detail, error.hint]
     return " ".join(" ".join(part.split()).rstrip(".") + "." for part in parts if part)
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """uvloop where it exists (twice as fast on sockets), else asyncio's own."""
+    """Create a uvloop loop if it is installed (twice as fast on sockets), or else asyncio's own."""
     try:
         import uvloop
     except ImportError:

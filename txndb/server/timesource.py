@@ -25,7 +25,7 @@ from typing import Final
 from txndb.errors import StoreError
 
 UNBOUNDED_US: Final = 1 << 62
-"""The error of a clock nobody vouches for."""
+"""The error of a clock that has no known bound."""
 
 _MONOTONIC: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _STA_UNSYNC: Final = 0x0040

@@ -18,7 +18,7 @@ _TRUTHS: Final = dict.fromkeys(("on", "true", "yes", "1"), True) | dict.fromkeys
 
 
 class Misuse(Exception):
-    """A backslash command cannot be done as it was given."""
+    """A backslash command was used incorrectly."""
 
 
 def _value(reference: str, variables: Mapping[str, str]) -> str:
@@ -39,7 +39,7 @@ def substitute(sql: str, variables: Mapping[str, str]) -> str:
 
 
 def words(text: str, variables: Mapping[str, str]) -> list[str]:
-    """The arguments of a command. Single quotes are taken off; double ones stay, for they belong to names."""
+    """Split a command's arguments. Single quotes are removed; double quotes stay, because they belong to names."""
 
     def meaning(part: re.Match[str]) -> str:
         if part[0][0] == "'":
@@ -53,12 +53,12 @@ def words(text: str, variables: Mapping[str, str]) -> list[str]:
 
 
 def unquoted(word: str, quote: str = '"') -> str:
-    """Without the quotes around it, if it has them."""
+    """Remove the quotes around a word, if it has them."""
     return word[1:-1].replace(2 * quote, quote) if len(word) > 1 and word[0] == word[-1] == quote else word
 
 
 def switch(argument: str, now: bool) -> bool:
-    """What the argument says; without one, the opposite of now."""
+    """Parse an on/off argument. Without one, return the opposite of `now`."""
     if argument and argument.lower() not in _TRUTHS:
         raise Misuse(f"expected on or off, not {argument}")
     return _TRUTHS.get(argument.lower(), not now)

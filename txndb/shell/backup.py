@@ -41,7 +41,7 @@ def _target(databases: tuple[str, ...], tables: tuple[str, ...]) -> str:
 
 
 def _show_progress(busy: Connection, pid: int, work: Future[Any]) -> None:
-    """Until the work is done. It is asked on a second connection, whose failure ends only the bar."""
+    """Show a progress bar until the work is done. It polls a second connection, whose failure ends only the bar."""
     console = Console(stderr=True)
     if not console.is_terminal:
         return
@@ -76,7 +76,7 @@ def _run(url: str | None, sql: str) -> None:
 
 
 def _run_alone(url: str | None, sql: str) -> None:
-    """Without a cluster, by an empty node in this process."""
+    """Run a statement on the cluster at `url`, or without one on an empty embedded node."""
     with TemporaryDirectory() as directory:
         _run(url or directory, sql)
 

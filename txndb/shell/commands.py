@@ -134,7 +134,7 @@ def _include(runner: Runner, argument: str, *, beside: bool = False) -> None:
             os.path.join(os.path.dirname(runner.script.name) if beside else "", _path(runner, argument))
         )
     finally:
-        runner.restriction = ""  # a dump that broke off has not lifted its own
+        runner.restriction = ""  # An aborted dump has not lifted its restriction.
 
 
 def _restrict(runner: Runner, argument: str) -> None:
@@ -156,7 +156,7 @@ def _encoding(runner: Runner, argument: str) -> None:
         raise Misuse("the shell reads and writes UTF8 only")
 
 
-# the statement at hand
+# the current statement
 
 
 def _take_statement(runner: Runner) -> str:
@@ -217,7 +217,7 @@ def _connect(runner: Runner, argument: str) -> None:
             made = runner.conn.clone(database=database, user=user)
     except Error as error:
         runner.fail(format_error(error, ""))
-        raise Failed from None  # whatever ON_ERROR_STOP says: the rest would run in the wrong database
+        raise Failed from None  # Ignore ON_ERROR_STOP: the rest would run in the wrong database.
     runner.conn.close()
     runner.conn, runner.names_stale = made, True
     runner.warn(f"You are now connected to {made.where}.\n")
@@ -230,7 +230,7 @@ def _conninfo(runner: Runner, argument: str) -> None:
 
 
 class Command(NamedTuple):
-    """What a command does, and its line in the help."""
+    """A backslash command's handler and its line in the help."""
 
     run: Callable[[Runner, str], None]
     arguments: str

@@ -1,4 +1,4 @@
-"""What Tab offers, by where the cursor is: commands, files, tables, the columns of the statement's tables, keywords."""
+"""Tab completion by cursor position: commands, files, tables, the columns of the statement's tables, and keywords."""
 
 from __future__ import annotations
 
@@ -66,14 +66,14 @@ _BEGUN: Final = re.compile(r'[\w."]*\Z')
 
 
 class SqlCompleter(Completer):
-    """Names are read again after DDL, while no transaction is open."""
+    """Completes SQL and backslash commands. It reloads names after DDL, once no transaction is open."""
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
         self._columns: dict[str, list[str]] = {}
-        """By table, under each name that reaches it."""
+        """Maps every name of a table (qualified or not) to its columns."""
         self._others: dict[str, list[str]] = {}
-        """By the keyword that stands before them."""
+        """Maps a keyword to the object names that may follow it."""
 
     def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterable[Completion]:
         self._refresh()
@@ -149,14 +149,14 @@ class SqlCompleter(Completer):
         if not self._runner.names_stale or conn.in_transaction:
             return
         self._columns, self._others = {}, {}
-        with suppress(Error):  # the server cannot say now: the next Tab asks again
+        with suppress(Error):  # After an error, the next Tab tries again.
             for schema, table, visible, column in conn.execute(_COLUMNS):
                 for name in [table] * visible + [f"{schema}.{table}"]:
                     self._columns.setdefault(name, []).append(column)
             for kind, name in conn.execute(_OTHERS):
                 self._others.setdefault(kind, []).append(name)
             self._runner.names_stale = False
-        conn.rollback()  # with AUTOCOMMIT off, asking has begun a transaction
+        conn.rollback()  # With AUTOCOMMIT off, the queries began a transaction.
 
 
 def _folded(name: str) -> str:

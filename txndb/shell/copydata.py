@@ -1,7 +1,7 @@
-"""The data of a COPY … FROM STDIN that comes from a file: files as Windows and spreadsheets save them load like others.
+"""Reads the data of COPY … FROM STDIN from a file, including files saved by Windows and by spreadsheets.
 
-A file says by its first bytes (the byte-order mark) that it is UTF-16, UTF-32 or UTF-8; its text is sent as UTF-8,
-without the mark. Any other is sent as it is: the statement's ENCODING says what it holds.
+A file with a byte-order mark for UTF-16, UTF-32 or UTF-8 is sent as UTF-8 without the mark. Any other file is sent
+unchanged, and the statement's ENCODING says what it holds.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "UTF-16", "utf-16-le"),
     (codecs.BOM_UTF16_BE, "UTF-16", "utf-16-be"),
 )
-"""Marks, what they stand for, and Python's codec; the longer before those that they begin with."""
+"""Each byte-order mark with its encoding and Python codec. A mark comes before any that is a prefix of it."""
 _ENCODING: Final = re.compile(r"\bencoding\s+'?([\w-]+)", re.IGNORECASE)
 
 
 def marked_as(first: bytes) -> str:
-    """The encoding that the first bytes of a file name, if any."""
+    """Return the encoding that a file's byte-order mark indicates, or ""."""
     return next((name for mark, name, _ in _MARKS if first.startswith(mark)), "")
 
 
 def file_data(sql: str, file: IO[bytes]) -> Iterator[bytes]:
-    """What to send for a statement; `DataError` where the file is not what it or the statement says."""
+    """Yield the data to send. Raise `DataError` if the file contradicts its byte-order mark or the statement."""
     first = file.read(_PIECE_BYTES)
     for mark, name, codec in _MARKS:
         if first.startswith(mark):
@@ -66,7 +66,7 @@ def _as_utf8(pieces: Iterator[bytes], name: str, codec: str) -> Iterator[bytes]:
 
 
 def _must_agree(sql: str, name: str) -> None:
-    """Refuse a file that says to be Unicode for a statement that says otherwise."""
+    """Refuse a file with a byte-order mark if the statement names another encoding than UTF-8."""
     declared = _ENCODING.search(sql)
     if declared is not None and declared[1].lower().replace("-", "") not in ("utf8", "unicode"):
         raise DataError(

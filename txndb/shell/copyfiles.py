@@ -23,7 +23,7 @@ _FILE: Final = re.compile(r"""\s*('(?:[^']|'')+'|"[^"]+"|[^\s'(]+)(.*)""", re.DO
 
 
 def copy(runner: Runner, argument: str) -> None:
-    """TABLE FROM FILE [options], or TABLE or (QUERY) TO FILE [options]."""
+    """Run \\copy TABLE FROM FILE [options], or \\copy TABLE or (QUERY) TO FILE [options]."""
     what, inward, file, options = _parse(argument)
     sql = f"COPY {what}{'FROM STDIN' if inward else 'TO STDOUT'}{options}"
     path = os.path.expanduser(unquoted(unquoted(file, "'")))

@@ -1,4 +1,4 @@
-"""What \\d and its kin show: queries on pg_catalog that txndb and PostgreSQL both answer."""
+"""The \\d commands. Their pg_catalog queries work on both txndb and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
 
 
 def listing(query: str, runner: Runner, pattern: str) -> None:
-    """Show objects that lie in no schema."""
+    """List objects that belong to no schema."""
     runner.display.show(runner.conn.execute(query, _expressions(runner, pattern)[1:]))
 
 
@@ -115,13 +115,13 @@ def relations(runner: Runner, pattern: str, kinds: str, *, verbose: bool) -> Non
 
 
 def rights(runner: Runner, pattern: str) -> None:
-    """List who may do what with tables, views and sequences."""
+    """List the privileges and policies of tables, views and sequences."""
     query = _RELATIONS.format(more=_RIGHTS)
     runner.display.show(runner.conn.execute(query, ("rpvmS", *_expressions(runner, pattern), bool(pattern))))
 
 
 def details(runner: Runner, pattern: str, *, verbose: bool = False) -> None:
-    """Show each relation that fits; those on the search path hide others of their name."""
+    """Describe each matching relation. Those on the search path hide others of the same name."""
     if not pattern:
         relations(runner, "", "rpvmS", verbose=verbose)
         return

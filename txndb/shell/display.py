@@ -1,4 +1,4 @@
-"""Where results go and how they look: what \\o and \\pset change."""
+"""The destination and format of results, which \\o and \\pset change."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from txndb.shell.output import FORMATS, Look, format_result
 
 
 class Display:
-    """`echo` always writes to the standard output."""
+    """Writes results in the current format. `echo` always writes to the standard output."""
 
     def __init__(self, style: str, echo: Callable[[str], object]) -> None:
         self.echo = echo
@@ -19,7 +19,7 @@ class Display:
         self._file: FileIO | None = None
 
     def write(self, text: str) -> None:
-        """To where results go."""
+        """Write text to the current destination of results."""
         if self._file is None:
             self.echo(text)
             return
@@ -28,7 +28,7 @@ class Display:
             left = left[self._file.write(left) :]
 
     def show(self, cursor: Cursor) -> None:
-        """The rows of a result."""
+        """Write the rows of a result."""
         self.write(format_result(cursor, self.look.style, self.look))
 
     def redirect(self, path: str) -> None:
@@ -38,12 +38,12 @@ class Display:
             old.close()
 
     def describe(self, name: str) -> str:
-        """An option and its value, as a line."""
+        """Return a line that shows an option and its value."""
         value = getattr(self.look, name)
         return f"{name} is {('on' if value else 'off') if isinstance(value, bool) else repr(value)}.\n"
 
     def set(self, name: str, value: str | None) -> None:
-        """Change an option; a switch without a value is turned."""
+        """Change an option. A boolean option without a value is toggled."""
         if name not in Look.__struct_fields__:
             raise Misuse(f"unknown option {name}: there are {', '.join(Look.__struct_fields__)}")
         now = getattr(self.look, name)

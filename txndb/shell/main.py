@@ -37,7 +37,7 @@ def main(
     file: str | None = None,
     format: str | None = None,
 ) -> int:
-    """Run the shell; the exit status: 0, 1 after a failed statement, 2 when no connection was made."""
+    """Run the shell. Return 0, or 1 after a failed statement, or 2 if no connection was made."""
     try:
         conn = open_target(target)
     except Error as error:

@@ -59,7 +59,7 @@ def _members(conn: Connection) -> list[Member]:
 
 
 def _watch(conn: Connection, node: int, what: str, is_over: Callable[[Member], bool]) -> Member:
-    """Show its replicas or leases leaving."""
+    """Show the progress of moving a node's replicas or leases, until `is_over`."""
     console = Console(stderr=True)
     with Progress(console=console, transient=True, disable=not console.is_terminal) as bar:
         task, most, said, since_s = bar.add_task(""), 1, "", time.monotonic()
@@ -124,7 +124,7 @@ def decommission(node: int, url: str | None, no_wait: bool) -> None:
     """Move a node's replicas away and remove it for good. It may be dead already."""
 
     def is_over(member: Member) -> bool:
-        last = "stopping" if member.is_gateway else "decommissioned"  # it cannot tell of its own end
+        last = "stopping" if member.is_gateway else "decommissioned"  # A node cannot report its own end.
         return no_wait or member.membership == last
 
     with _cluster(url) as conn:

@@ -44,7 +44,7 @@ class Look(msgspec.Struct):
 
     @property
     def for_people(self) -> bool:
-        """Whether headings and remarks may stand among the results."""
+        """Whether the output is for reading, so that headings and messages may appear between results."""
         return self.style in ("table", "vertical") and not self.tuples_only
 
 
@@ -81,9 +81,10 @@ def _csv(rows: list[TextRow]) -> str:
 
 
 def _json(cursor: Cursor, names: list[str]) -> str:
-    """An array of objects, one a line, with every column, also of a name that another one has.
+    """Format rows as an array of objects, one per line, keeping columns with duplicate names.
 
-    What JSON or Python cannot hold (NaN, infinity, bytes, intervals) is the server's text, as in row_to_json."""
+    A value that JSON or Python cannot hold (NaN, infinity, bytes, intervals) is the server's text, as in row_to_json.
+    """
     keys = [_encode_json(name).decode() for name in names]
     lines = []
     raw = list(cursor._rows[cursor._at :])
@@ -102,7 +103,7 @@ def _json(cursor: Cursor, names: list[str]) -> str:
 
 
 def _is_text_only(value: object) -> bool:
-    """JSON has no form of its own for this value."""
+    """Return whether JSON has no representation of this value."""
     if isinstance(value, list):
         return any(map(_is_text_only, value))
     if isinstance(value, float | Decimal):

@@ -1,4 +1,4 @@
-"""Passwords at the terminal: asked for without an echo, and changed without being sent."""
+"""Prompts for passwords without echo, and changes them without sending them in clear text."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _ask(what: str) -> str:
 
 
 def change_password(conn: Connection, role: str) -> None:
-    """Of the role, or of the current one. Without a terminal the password is the next line of standard input."""
+    """Change the password of a role (default: the current one). Without a terminal, read it from standard input."""
     from txndb.sql.catalog.acl.verifiers import SALT_BYTES, Verifier
 
     password = _new_password()

@@ -24,7 +24,7 @@ _SECRET: Final = re.compile(r"\bpassword\s*(?:e?'|u&'|\$)|password=|://[^/\s]*:[
 
 
 class _DiscreetHistory(FileHistory):
-    """What holds a password is remembered for this session only."""
+    """A history file that omits entries with a password, which are remembered for this session only."""
 
     def store_string(self, string: str) -> None:
         if not _SECRET.search(string):
@@ -42,7 +42,7 @@ def _history() -> History:
 
 
 def _bindings() -> KeyBindings:
-    """Enter sends when a backslash command or a finished statement stands there, else starts a new line."""
+    """Bind Enter to submit a backslash command or a complete statement, and otherwise to start a new line."""
     bindings = KeyBindings()
 
     @Condition
@@ -64,7 +64,7 @@ def _bindings() -> KeyBindings:
 
 
 def _copy_data() -> Iterator[str]:
-    """The lines of COPY data, up to Ctrl-D. Each is data and nothing else: no history, and Tab is a tab."""
+    """Prompt for lines of COPY data until Ctrl-D. They are not added to the history, and Tab inserts a tab."""
     bindings = KeyBindings()
 
     @bindings.add("tab")

@@ -1,4 +1,4 @@
-"""The command `node recover`: what `txndb.cluster.quorum_recovery` finds and does, for people."""
+"""The command `node recover`, the front end of `txndb.cluster.quorum_recovery`."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
 
 
 def _tell(salvage: QuorumRecovery) -> bool:
-    """Whether there is anything to do."""
+    """Print the findings, and return whether any range can be recovered here."""
     from txndb.sql.catalog.store import NEXT_ID_KEY
 
     findings = salvage.findings()

@@ -1,8 +1,8 @@
-"""Running scripts and statements and showing what they give. No terminal: lines come from outside.
+"""Runs scripts and statements and shows their results. It uses no terminal: the caller supplies the lines.
 
 Invariants:
 1. Each statement is sent on its own, so that an error's position belongs to the text shown with it.
-2. An interrupted statement is cancelled at the server (by the driver) and the conversation goes on.
+2. An interrupted statement is cancelled at the server (by the driver) and the connection stays usable.
 3. The data of a COPY in a script is never run as statements, also when the COPY has failed.
 """
 
@@ -34,7 +34,7 @@ _CHANGES_NAMES: Final = ("CREATE", "DROP", "ALTER", "SET", "RESET")
 
 
 class Quit(Exception):
-    """The user leaves."""
+    """The user quits the shell."""
 
 
 class Failed(Exception):
@@ -42,7 +42,7 @@ class Failed(Exception):
 
 
 class Runner:
-    """One session of the shell. `warn` shows all but results, `dispatch` runs a backslash command."""
+    """One session of the shell. `warn` shows all output except results, and `dispatch` runs a backslash command."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class Runner:
         self.display = display
         self.warn = warn
         self.typed_data: Callable[[], Iterator[str]] | None = None
-        """At a terminal: asks for the data of a COPY."""
+        """At a terminal, this function prompts for the data of a COPY."""
         self.timing = False
         self.names_stale = True
         self.variables: dict[str, str] = {}
@@ -68,12 +68,12 @@ class Runner:
         self._dispatch = dispatch
         self._data_file: IO[bytes] | None = None
         self._line = 0
-        """Where in the script that which runs begins."""
+        """The script line on which the running statement or command begins."""
         self._depth = 0
 
     @property
     def interactive(self) -> bool:
-        """What runs was typed at a terminal."""
+        """Whether the running statement was typed at a terminal."""
         return self.typed_data is not None and not self._depth
 
     # scripts
@@ -86,7 +86,7 @@ class Runner:
             self.run_script(Script(decoded(file, path), path))
 
     def run_script(self, script: Script, data_file: IO[bytes] | None = None) -> None:
-        """Run it to its end. The data of a COPY are the lines after it, or what is in the file."""
+        """Run a script to its end. A COPY reads `data_file` if it is given, or else the lines that follow it."""
         outer = self.script, self._data_file, self.buffer, self._line
         self.script, self._data_file, self.buffer = script, data_file, ""
         self._depth += 1
@@ -103,7 +103,7 @@ class Runner:
             self.script, self._data_file, self.buffer, self._line = outer
 
     def feed(self, line: str) -> None:
-        """Take one more line, and run what it finishes."""
+        """Take one more line, and run the statements and the command that it completes."""
         number, text, command = self.script.line, self.buffer + line, ""
         if bare_command(line) and is_blank(self.buffer):
             text, command = "", bare_command(line)
@@ -123,7 +123,7 @@ class Runner:
         self.run_inline(self.last)
 
     def run_inline(self, sql: str) -> bool:
-        """`run`, with the data of a COPY from where the statement came."""
+        """Run a statement like `run`, reading COPY data from the statement's own source."""
         if not copies_in(sql):
             return self.run(sql)
         if self.typed_data is not None and self.interactive:
@@ -136,7 +136,7 @@ class Runner:
         return done
 
     def fail(self, message: str, lines_down: int = 0) -> None:
-        """Say what went wrong, and where. It ends a script, unless ON_ERROR_STOP is off."""
+        """Report an error with its position. This ends a script, unless ON_ERROR_STOP is off."""
         self.warn(self.script.place(self._line + lines_down) + message.rstrip("\n") + "\n")
         lost = self.conn.lost
         if lost:
@@ -153,7 +153,7 @@ class Runner:
         data: Iterable[bytes] | None = None,
         keep: Callable[[Iterable[bytes]], None] | None = None,
     ) -> bool:
-        """Run one statement and show its outcome; whether it succeeded. A COPY reads `data`, or writes to `keep`."""
+        """Run a statement, show its outcome and return whether it succeeded. COPY reads `data` or writes to `sink`."""
         started, done = time.perf_counter(), False
         try:
             try:
@@ -213,5 +213,5 @@ class Runner:
 
 
 def explain(error: OSError) -> str:
-    """The file and what is wrong with it."""
+    """Format an `OSError` with its file name."""
     return f"{error.filename or 'cannot read or write'}: {error.strerror or error}"

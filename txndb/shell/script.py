@@ -1,4 +1,4 @@
-"""The lines of a script, as they are in the file, and where in it the shell stands."""
+"""Reads the lines of a script unchanged, and tracks the current line number."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from txndb.shell.copydata import marked_as
 
 
 class NotText(Exception):
-    """A script cannot be read on."""
+    """A script is not valid UTF-8 text."""
 
 
 class Script:
-    """An iterator of lines that counts them. What was typed has no `name`."""
+    """An iterator of lines that counts them. Typed input has no `name`."""
 
     def __init__(self, lines: Iterable[str], name: str = "") -> None:
         self.name = name
@@ -29,12 +29,13 @@ class Script:
         return line
 
     def place(self, line: int) -> str:
-        """What stands before a message about that line."""
+        """Return the "file:line: " prefix of a message about that line."""
         return f"{self.name}:{line}: " if self.name else ""
 
 
 def decoded(file: Iterable[bytes], name: str) -> Iterator[str]:
-    """UTF-8 lines with the ends that they have, for those inside a literal are data; without a byte-order mark."""
+    """Decode UTF-8 lines and drop a byte-order mark. Line endings are preserved, because inside a literal they are
+    data."""
     for number, raw in enumerate(_lines(file), 1):
         if number == 1:
             _must_be_narrow(raw, name)
@@ -49,7 +50,7 @@ def decoded(file: Iterable[bytes], name: str) -> Iterator[str]:
 
 
 def _lines(file: Iterable[bytes]) -> Iterator[bytes]:
-    """In a file without any line feed, a carriage return ends a line."""
+    """Yield a file's lines. In a file without any line feed, a carriage return ends a line."""
     for number, raw in enumerate(file):
         yield from (raw,) if number or raw.endswith(b"\n") else raw.splitlines(keepends=True)
 

@@ -1,4 +1,4 @@
-"""Cutting what a user types into statements: only as much of SQL's lexical structure as that needs.
+"""Splits input into statements, using only as much of SQL's lexical structure as that needs.
 
 A semicolon ends a statement, outside quotes, dollar quotes, comments and BEGIN ATOMIC … END. An unfinished quote or
 comment means that the statement goes on.
@@ -33,7 +33,8 @@ _BARE: Final = {"help": "\\?", "exit": "\\q", "quit": "\\q"}
 
 
 def pieces(text: str) -> Iterator[re.Match[str]]:
-    """Words, quoted texts, variables, parentheses, semicolons and backslashes, up to what is left open."""
+    """Yield words, quoted text, variables, parentheses, semicolons and backslashes, up to an unclosed quote or
+    comment."""
     at: int | None = 0
     while at is not None and (piece := _PIECE.search(text, at)) is not None and not piece["open"]:
         if piece["comment"]:
@@ -44,7 +45,7 @@ def pieces(text: str) -> Iterator[re.Match[str]]:
 
 
 def spans(text: str) -> tuple[list[tuple[int, int]], int]:
-    """Where the finished statements lie, from the first word to the semicolon, and where the rest begins."""
+    """Return the spans of the complete statements (first word to semicolon), and the offset of the rest."""
     found = []
     start = depth = 0
     previous = ""
@@ -69,7 +70,7 @@ def cut(text: str) -> tuple[list[str], str]:
 
 
 def code_start(text: str, at: int = 0) -> int:
-    """Where white space and comments end."""
+    """Return the offset of the first character that is neither white space nor in a comment."""
     while True:
         if space := _SPACE.match(text, at):
             at = space.end()
@@ -90,7 +91,8 @@ def _comment_end(text: str, at: int) -> int | None:
 
 
 def split_command(text: str) -> tuple[str, str]:
-    """What stands before the first backslash outside quotes and comments, as whole lines, and the command."""
+    """Split at the first backslash outside quotes and comments into the text before it (whole lines) and the
+    command."""
     for piece in pieces(text):
         if piece["command"]:
             return text[: piece.start()] + "\n", text[piece.start() :].strip()
@@ -103,15 +105,15 @@ def bare_command(line: str) -> str:
 
 
 def is_blank(text: str) -> bool:
-    """Nothing but white space and comments."""
+    """Return whether the text has only white space and comments."""
     return code_start(text) == len(text)
 
 
 def copies_in(statement: str) -> bool:
-    """The statement reads data after it."""
+    """Return whether the statement is COPY … FROM STDIN."""
     return _COPY_IN.match(statement) is not None
 
 
 def copies_out(statement: str) -> bool:
-    """The statement writes data."""
+    """Return whether the statement is COPY … TO STDOUT."""
     return _COPY_OUT.match(statement) is not None

@@ -1,4 +1,4 @@
-"""SQLAlchemy's types, where the driver's values are not yet the ones that they take and give."""
+"""Adapts those SQLAlchemy types whose values differ from the driver's."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def _unless_null(process: Process) -> Process:
 
 
 def _cast_when_bound(kind: type[Any]) -> type[Any]:
-    """A str and None travel without a type, which the server cannot always infer: the statement says it."""
+    """Make a type render a cast: a str and None are sent without a type, which the server cannot always infer."""
     return type(f"Cast{kind.__name__}", (kind,), {"render_bind_cast": True})
 
 
 def _as_asked(kind: types.Numeric[Any] | types.Float[Any]) -> Process:
-    """The type says whether Decimal or float is wanted, whichever of them the server sends."""
+    """Return a processor that gives Decimal or float as the type asks, whichever the server sends."""
     if not kind.asdecimal:
         return _unless_null(float)
     scale = kind._effective_decimal_return_scale
@@ -64,11 +64,11 @@ class _OfRanges:
 
 
 class _Range(_OfRanges, ranges.AbstractSingleRangeImpl[Any]):
-    """Any of the ranges."""
+    """The implementation of all range types."""
 
 
 class _Multirange(_OfRanges, ranges.AbstractMultiRangeImpl[Any]):
-    """Any of the multiranges."""
+    """The implementation of all multirange types."""
 
 
 class _OfVectors:
@@ -96,7 +96,7 @@ COLUMN_TYPES: Final[dict[Any, Any]] = {
     types.Interval: _cast_when_bound(postgresql.INTERVAL),
     types.Numeric: _Numeric,
     types.Float: _Float,
-    postgresql.CITEXT: postgresql.CITEXT,  # as a String it would be compared with regard to case
+    postgresql.CITEXT: postgresql.CITEXT,  # As a String it would be compared case-sensitively.
     ranges.AbstractSingleRange: _Range,
     ranges.AbstractMultiRange: _Multirange,
     pg_catalog.INT2VECTOR: _SmallVector,

@@ -22,15 +22,15 @@ T = TypeVar("T")
 
 
 class PooledCursor(Cursor):
-    """Holds all rows of its result."""
+    """A cursor that holds all rows of its result."""
 
     def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
-        if parameters is not None and not parameters:  # without any, a text may hold several statements
+        if parameters is not None and not parameters:  # Without parameters, the text may hold several statements.
             return super().execute(sql.replace("%%", "%"))
         return super().execute(sql, parameters)
 
     async def _async_soft_close(self) -> None:
-        """SQLAlchemy asks to release what would have to be awaited later: a cursor holds nothing of that kind."""
+        """Do nothing: SQLAlchemy calls this to release awaitable resources, and this cursor has none."""
 
 
 class StreamingCursor(PooledCursor):
@@ -67,7 +67,7 @@ class StreamingCursor(PooledCursor):
 
     def close(self) -> None:
         owner, declared_in, self._declared_in = self._owner, self._declared_in, None
-        # To close one that went with its transaction would make the next transaction fail.
+        # Closing a cursor that ended with its transaction would fail the next transaction.
         exists = declared_in is not None and (self._held or declared_in == owner.ended_count)
         if exists and not owner.closed and owner.status != "E":
             super().execute(f"CLOSE {self.name}")
@@ -75,7 +75,7 @@ class StreamingCursor(PooledCursor):
 
 
 class PooledConnection(Connection):
-    """Knows in which modes its transactions begin."""
+    """A connection that remembers the modes in which its transactions begin."""
 
     def __init__(self, dialogue: ProtocolSession) -> None:
         super().__init__(dialogue)
@@ -87,11 +87,11 @@ class PooledConnection(Connection):
 
     @property
     def broken(self) -> bool:
-        """The conversation with its server is over."""
+        """Whether the connection to the server is closed."""
         return self._dialogue.wire.closed
 
     def set_mode(self, aspect: str, words: str) -> None:
-        """What BEGIN says about one aspect of a transaction from now on."""
+        """Set one of the transaction modes that BEGIN sends from now on."""
         self.modes[aspect] = words
         self._dialogue.begin_with(" ".join(self.modes.values()))
 
@@ -100,7 +100,7 @@ class PooledConnection(Connection):
         return PooledCursor(self)
 
     def streaming_cursor(self) -> StreamingCursor:
-        """For `stream_results`."""
+        """Return a server-side cursor, for `stream_results`."""
         return StreamingCursor(self, f"txndb_cursor_{next(self._cursor_numbers)}")
 
     def commit(self) -> None:
@@ -113,7 +113,7 @@ class PooledConnection(Connection):
 
 
 class AwaitingConnection(PooledConnection, AdaptedConnection):
-    """Awaits where the other one blocks; its `driver_connection` is a `txndb.aio.Connection`."""
+    """A pooled connection that awaits instead of blocking. Its `driver_connection` is a `txndb.aio.Connection`."""
 
     def __init__(self, dialogue: ProtocolSession) -> None:
         super().__init__(dialogue)

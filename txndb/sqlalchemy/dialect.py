@@ -49,7 +49,8 @@ class _EmbeddedNodes:
                 self._kept.popitem()[1].close()
 
     def release_later(self) -> None:
-        """For the garbage collector, which may run in the node's own thread, or under the dialers' lock."""
+        """Release the nodes in another thread. The garbage collector calls this, perhaps in the node's own thread or
+        under the dialers' lock."""
         if self._kept:
             threading.Thread(target=self.release, name="txndb-release").start()
 
@@ -60,7 +61,7 @@ class _ExecutionContext(PGExecutionContext):
 
 
 class TxndbDialect(PGDialect):
-    """For `create_engine`."""
+    """The dialect for `create_engine`."""
 
     driver = "txndb"
     colspecs = COLUMN_TYPES
@@ -153,7 +154,7 @@ class TxndbDialect(PGDialect):
 
 
 class AsyncTxndbDialect(TxndbDialect):
-    """For `create_async_engine`."""
+    """The dialect for `create_async_engine`."""
 
     is_async = True
     has_terminate = True

@@ -1,7 +1,7 @@
-"""Replaying SQLAlchemy's transactions, by the rules of `txndb.client.retry`.
+"""Retries of SQLAlchemy's transactions, by the rules of `txndb.client.retry`.
 
-All attempts use one connection of the pool, where the server keeps the transaction's age. Each gets a new session, so
-that no object remembers what a lost attempt did.
+All attempts use one connection of the pool, where the server preserves the transaction's age. Each gets a new session,
+so that no object retains the changes of a failed attempt.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ T = TypeVar("T")
 def run_transaction(
     source: Engine | sessionmaker[Any], fn: Callable[[Any], T], *, attempts: int = ATTEMPTS_MAX
 ) -> T:
-    """Run `fn` in a transaction and commit it, replaying both while that may help. Gives what `fn` gave.
+    """Run `fn` in a transaction and commit it, retrying after retryable errors. Return the result of `fn`.
 
     `fn` gets a connection of an engine, or a session of a sessionmaker, and must not commit.
     """
@@ -58,7 +58,7 @@ async def run_transaction_async(
     *,
     attempts: int = ATTEMPTS_MAX,
 ) -> T:
-    """`run_transaction` for asyncio."""
+    """Run a transaction as `run_transaction` does, for asyncio."""
     replays = RetryPolicy(attempts)
 
     async def attempt(connection: Any) -> T:

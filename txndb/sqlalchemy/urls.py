@@ -17,7 +17,7 @@ _OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", *TlsOptions.__struct_f
 
 
 def arguments_of(url: URL) -> dict[str, Any]:
-    """Without a host the path names a directory; without that too the database is in memory."""
+    """Convert a URL. Without a host its path names a directory, and without a path too the database is in memory."""
     query = dict(url.normalized_query)
     hosts = [_with_port(host, url.port) for host in url.host.split(",")] if url.host else []
     hosts += query.pop("host", ())

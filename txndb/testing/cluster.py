@@ -1,11 +1,10 @@
-"""`RealCluster`: node processes on this machine, with RocksDB and sockets, and the faults that can be done to them.
+"""`RealCluster`: node processes on this machine, with RocksDB and sockets, and fault injection.
 
-The same methods as the simulated cluster (`world`), so a test may run against either. Links between nodes are broken
-in a proxy that the nodes advertise (`proxy`), processes with signals. A clock cannot be moved from outside without a
-library that lies about it: `skew` needs libfaketime (Debian: faketime) and a cluster made with `clocks=True`, whose E
-is 100 ms, so that each commit waits for 200.
+It has the same methods as the simulated cluster (`world`), so a test may run against either. Network faults are
+injected in a proxy that the nodes advertise (`proxy`), and process faults with signals. `skew` needs libfaketime
+(Debian: faketime) and a cluster made with `clocks=True`, whose E is 100 ms, so that each commit waits for 200 ms.
 
-Invariant: what was started is stopped with `close` (or the context), whatever happened.
+Invariant: `close` (or the end of the `with` block) stops everything that was started, whatever happened.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ LIBRARIES: Final = ("/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "
 
 
 class RealCluster:
-    """See the module. The `seed` is kept for the program's own draws: real processes do not repeat."""
+    """A cluster of real node processes. `seed` is only for the program's own use: real runs are not reproducible."""
 
     def __init__(
         self,
@@ -89,7 +88,7 @@ class RealCluster:
         wait_replicated(self._nodes)
         self._note(f"{len(self._nodes)} nodes are ready")
 
-    # --- what a program uses
+    # --- access
 
     @property
     def nodes(self) -> tuple[int, ...]:
@@ -98,7 +97,7 @@ class RealCluster:
 
     @property
     def url(self) -> str:
-        """A driver's URL that names every node."""
+        """A URL for txndb's driver that names every node."""
         hosts = ",".join(f"{HOST}:{port}" for port in self._sql_ports)
         return f"txndb://root@{hosts}/defaultdb"
 
@@ -134,12 +133,12 @@ class RealCluster:
         self._proxy.block(links)
 
     def crash(self, node: int) -> None:
-        """SIGKILL."""
+        """Kill a node with SIGKILL."""
         self._note(f"kill node {node}")
         self._node(node).kill()
 
     def kill(self, node: int) -> None:
-        """SIGKILL; a real machine's power cannot be taken from here."""
+        """Kill a node with SIGKILL. This is the same as `crash`, because a real power loss cannot be injected."""
         self.crash(node)
 
     def restart(self, node: int) -> None:
@@ -152,17 +151,17 @@ class RealCluster:
         it.wait_ready()
 
     def pause(self, node: int) -> None:
-        """SIGSTOP."""
+        """Pause a node with SIGSTOP."""
         self._note(f"pause node {node}")
         self._signal(node, signal.SIGSTOP)
 
     def resume(self, node: int) -> None:
-        """SIGCONT."""
+        """Resume a node with SIGCONT."""
         self._note(f"resume node {node}")
         self._signal(node, signal.SIGCONT)
 
     def skew(self, node: int, offset_us: int) -> None:
-        """Set a node's wall clock off by so much; beyond E (100 ms) it lies to the node. Needs `clocks=True`."""
+        """Offset a node's wall clock. More than E (100 ms) violates its error bound. This needs `clocks=True`."""
         if not self._clock_files:
             raise ValueError(
                 "the clocks of this cluster cannot be moved: mark the test with @pytest.mark.txndb(clocks=True)"
@@ -207,7 +206,7 @@ class RealCluster:
     ) -> None:
         self.close()
 
-    # --- inside
+    # --- internals
 
     def _node(self, node: int) -> LocalNode:
         if not 1 <= node <= len(self._nodes):
@@ -235,8 +234,8 @@ class RealCluster:
 
 
 def free_port() -> int:
-    """A port nobody listened on a moment ago. An outgoing connection cannot take it before its node does, nor while
-    that is down: the kernel gives those higher ones."""
+    """Return a port that was free a moment ago. It is below the ephemeral range, so no outgoing connection takes it
+    before its node starts or while the node is down."""
     for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
         with socket.socket() as sock, contextlib.suppress(OSError):
             sock.bind((HOST, port))
@@ -245,12 +244,12 @@ def free_port() -> int:
 
 
 def faketime_library() -> Path | None:
-    """Where libfaketime is installed; None where it is not."""
+    """Return the path of libfaketime, or None if it is not installed."""
     return next((path for base in LIBRARIES if (path := Path(base) / FAKETIME).exists()), None)
 
 
 def faked_clock(offset_file: Path) -> dict[str, str]:
-    """The environment of a process whose wall clock is off by what the file says; `OSError` without libfaketime."""
+    """Return environment variables that offset a process's wall clock by the file's value, or raise `OSError`."""
     library = faketime_library()
     if library is None:
         raise FileNotFoundError("libfaketime is not installed (Debian: faketime)")
@@ -266,7 +265,7 @@ def faked_clock(offset_file: Path) -> dict[str, str]:
 
 
 def write_offset(path: Path, offset_us: int) -> None:
-    """Change what a clock is off by, in one step."""
+    """Replace a clock's offset atomically."""
     path.parent.mkdir(parents=True, exist_ok=True)
     beside = path.with_suffix(".new")
     beside.write_text(f"{offset_us / 1e6:+.6f}\n")

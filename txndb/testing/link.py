@@ -1,8 +1,8 @@
-"""A connection from this program to a node of a simulated cluster: the real driver, the real front door, virtual time.
+"""A connection from this program to a node of a simulated cluster: the real driver and pgwire server, in virtual time.
 
     driver --send--> Link --60 us--> PgConnection (in the node's process) --write--> NodeTransport --60 us--> Link
 
-The driver's conversation (`txndb.client.wire.Wire`) blocks in `recv`; here that lets virtual time pass until an answer
+The driver's connection (`txndb.client.wire.Wire`) blocks in `recv`; here that lets virtual time pass until an answer
 is there. Between two calls of the driver the world stands still.
 
 Invariants
@@ -35,7 +35,7 @@ _NOWHERE: Final = Context()
 
 
 class NodeTransport(asyncio.Transport):
-    """The node's end: what it writes arrives at the link a little later."""
+    """The node's end of a link. Its writes arrive at the program's end after a short delay."""
 
     def __init__(self, link: Link) -> None:
         super().__init__()
@@ -57,20 +57,20 @@ class NodeTransport(asyncio.Transport):
         self.close()
 
     def pause_reading(self) -> None:
-        """A program that waits for an answer sends nothing."""
+        """Do nothing, because a program that waits for a response sends nothing."""
 
     def resume_reading(self) -> None:
         """See `pause_reading`."""
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """The link takes everything at once."""
+        """Do nothing, because the link accepts all data at once."""
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return ("127.0.0.1", 0) if name == "peername" else default
 
 
 class Link:
-    """The program's end, with the few methods of a socket that the driver uses."""
+    """The program's end of a link, with the few socket methods that the driver uses."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class Link:
         self._at_node(self._protocol.connection_made, NodeTransport(self))
 
     def has_input(self, timeout_us: int) -> bool:
-        """Whether something has arrived, or the end; virtual time passes until then, or until the timeout."""
+        """Advance virtual time until data or EOF arrives or the timeout passes, and return whether any arrived."""
         limit_us = self._loop.now_us + timeout_us
         while not self._received and not self._ended:
             if self._loop.now_us >= limit_us:
@@ -103,7 +103,7 @@ class Link:
         return True
 
     def sendall(self, data: bytes) -> None:
-        """The bytes set out for the node."""
+        """Send bytes to the node."""
         if self._ended or self._closed:
             raise ConnectionResetError(errno.ECONNRESET, "the connection was reset by the node")
         onward, back = self._filter.from_client(data)
@@ -112,7 +112,7 @@ class Link:
             self._at_node(self._protocol.data_received, onward)
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        """What has arrived; virtual time passes until something has. With `flags` (MSG_DONTWAIT) it does not."""
+        """Return received bytes, advancing virtual time until some arrive unless `flags` (MSG_DONTWAIT) is set."""
         if not flags and not self.has_input(self._bound_us):
             raise TimeoutError(errno.ETIMEDOUT, "no answer within the bound of virtual time")
         if not self._received:
@@ -131,7 +131,7 @@ class Link:
             self._at_node(self._protocol.connection_lost, None)
 
     def arrive(self, data: bytes) -> None:
-        """The node wrote (or, with nothing, closed): that is here after the wire's delay."""
+        """Deliver bytes that the node wrote (empty for EOF) after the link's delay."""
         self._loop.call_at_us(self._loop.now_us + WIRE_US, self._take, data, context=_NOWHERE)
 
     def _take(self, data: bytes) -> None:
@@ -149,7 +149,7 @@ class Link:
 
 
 class SimulatedWire(Wire):
-    """The driver's conversation over a link."""
+    """The driver's `Wire` over a simulated link."""
 
     def __init__(self, link: Link, dial: Callable[[], Link]) -> None:
         super().__init__(cast(Any, link), cast(Any, dial))
@@ -163,14 +163,14 @@ class SimulatedWire(Wire):
         return self.closed or timeout_s is None or self._link.has_input(round(timeout_s * 1_000_000))
 
     async def cancel(self) -> None:
-        """End what runs here with 57014."""
+        """Cancel the running statement with 57014."""
         link = self._dial_link()
         link.sendall(frontend.cancel_request(*self._key))
         link.recv(1)
         link.close()
 
     def close(self) -> None:
-        """Leave; the server rolls back what is open."""
+        """Close the connection. The server rolls back an open transaction."""
         self._drop()
 
     async def _send(self, data: bytes) -> None:

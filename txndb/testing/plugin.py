@@ -31,11 +31,11 @@ NODES: Final = 3
 STORY_LINES: Final = 30
 _SEED = pytest.StashKey[int]()
 _STORY = pytest.StashKey[Sequence[str]]()
-"""The end of a world's story, kept when its fixture closes before the report is made."""
+"""The end of a cluster's story, saved in case its fixture closes before the report is made."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """`--txndb-seed`."""
+    """Add the option `--txndb-seed`."""
     group = parser.getgroup("txndb", "clusters of txndb")
     group.addoption(
         "--txndb-seed", type=int, default=None, metavar="N", help="Base seed of clusters; drawn if not given."
@@ -50,12 +50,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_report_header(config: pytest.Config) -> str:
-    """The seed, so that every log of a run has it."""
+    """Print the seed, so that every log of a run has it."""
     return f"txndb: --txndb-seed={config.option.txndb_seed}"
 
 
 def seed_of(base: int, nodeid: str) -> int:
-    """A test's own seed: the same alone and in any order."""
+    """Derive a test's own seed, which does not depend on the other tests or their order."""
     return (base * 0x9E3779B1 + crc32(nodeid.encode())) % (1 << 31)
 
 
@@ -68,7 +68,7 @@ def _asked(request: pytest.FixtureRequest) -> tuple[int, bool]:
 
 @pytest.fixture
 def txndb_world(request: pytest.FixtureRequest) -> Iterator[SimulatedCluster]:
-    """A simulated cluster: virtual time, faults on demand, the same course for the same seed."""
+    """A simulated cluster with virtual time and faults on demand, which is deterministic for a given seed."""
     from txndb.testing.world import SimulatedCluster
 
     base: int = request.config.option.txndb_seed
@@ -113,7 +113,7 @@ def pytest_runtest_makereport(
 
 
 def _story_so_far(item: pytest.Item) -> list[str]:
-    """The test's fixture is still open while the test itself is reported."""
+    """Return the end of the story from the test's fixture, which is still open while the test is reported."""
     arguments: dict[str, Any] = getattr(item, "funcargs", {})
     for name in ("txndb_world", "txndb_cluster"):
         if name in arguments:

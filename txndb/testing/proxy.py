@@ -2,9 +2,9 @@
 
     node 2 --dials what node 1 advertises--> FaultProxy --> node 1's --rpc listener
 
-Each node advertises its door in the proxy (`--advertise`, an operator's option), so all traffic of peers and of gRPC
-passes through it and no node knows. Who dials is found in the kernel's tables: the process that owns the other end of
-the socket. A link is (from node, to node); what it can suffer: `block` (nothing passes; connections that are older
+Each node advertises its port in the proxy (`--advertise`, an operator's option), so all traffic of peers and of gRPC
+passes through it and no node knows. The dialling node is found in the kernel's tables, as the owner of the other end of
+the socket. A link is (from node, to node); its faults are `block` (nothing passes; connections that are older
 than `DEAD_S` break, as the kernel would give them up), `delay`, `reset`.
 
 Invariants
@@ -12,7 +12,7 @@ Invariants
 2. A connection that is reset is reset at both ends.
 3. Threads: one, with its own event loop. Methods of `FaultProxy` may be called from any other and return when done.
 
-Used where network namespaces are not to be had, and by the fixture `txndb_cluster`.
+Used where network namespaces are unavailable, and by the fixture `txndb_cluster`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from typing import Any, Final, TypeVar, cast
 from txndb.testing.retryfilter import FailurePlan, RetryFilter
 
 Link = tuple[int, int]
-"""(node that dials, node that is dialled); 0 stands for a process that is no node."""
+"""A link is (dialling node, dialled node). 0 stands for a process that is not a node."""
 
 DEAD_S: Final = 3.0
 BUFFER_BYTES_MAX: Final = 1 << 20
@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class FaultProxy:
-    """See the module. `pids` says which process each node is at the moment."""
+    """The proxy that the module's docstring specifies. `pids` returns the current process id of each node."""
 
     def __init__(self, pids: Callable[[], dict[int, int]], failures: FailurePlan | None = None) -> None:
         self.failures = failures or FailurePlan()
@@ -49,14 +49,14 @@ class FaultProxy:
         self._thread = threading.Thread(target=self._loop.run_forever, name="fault-proxy", daemon=True)
         self._thread.start()
 
-    # --- doors
+    # --- listeners
 
     def open_door(self, node: int, address: tuple[str, int]) -> int:
-        """Listen for a node whose --rpc listener is (or will be) at `address`; the port."""
+        """Listen on behalf of a node whose --rpc listener is (or will be) at `address`, and return the port."""
         return self._call(self._listen(lambda: _Front(self, node, address, None)))
 
     def open_sql_door(self, node: int, address: Callable[[], tuple[str, int]]) -> int:
-        """Listen for clients of a node, whose transactions `failures` may fail; the port."""
+        """Listen for a node's SQL clients, whose transactions `failures` may fail, and return the port."""
         return self._call(self._listen(lambda: _Front(self, node, address(), RetryFilter(self.failures))))
 
     async def _listen(self, front: Callable[[], asyncio.Protocol]) -> int:
@@ -64,26 +64,26 @@ class FaultProxy:
         self._servers.append(server)
         return int(server.sockets[0].getsockname()[1])
 
-    # --- harm
+    # --- faults
 
     def block(self, links: Iterable[Link]) -> None:
-        """Nothing passes these links until as many `unblock`s."""
+        """Block these links until `unblock` has been called as many times."""
         self._call(self._change_blocks(list(links), 1))
 
     def unblock(self, links: Iterable[Link]) -> None:
-        """The links pass bytes again."""
+        """Undo one `block` of these links."""
         self._call(self._change_blocks(list(links), -1))
 
     def delay(self, links: Iterable[Link], seconds: float) -> None:
-        """Every piece takes so much longer; 0 ends it."""
+        """Delay the traffic on these links; 0 ends the delay."""
         self._call(self._set_delay(list(links), seconds))
 
     def reset(self, links: Iterable[Link]) -> None:
-        """Connections over these links break."""
+        """Reset the connections over these links."""
         self._call(self._reset(list(links)))
 
     def heal(self) -> None:
-        """Every link passes bytes at once again."""
+        """End all blocks and delays."""
         self._call(self._heal())
 
     def close(self) -> None:
@@ -131,23 +131,20 @@ class FaultProxy:
         await asyncio.sleep(0)
 
     def is_blocked(self, link: Link) -> bool:
-        """Whether bytes wait."""
         return link in self._blocked
 
     def delay_of(self, link: Link) -> float:
-        """Seconds a piece waits."""
+        """Return a link's delay in seconds."""
         return self._delay_s.get(link, 0.0)
 
     def keep(self, pipe: _Pipe) -> None:
-        """A pipe is in use."""
         self._pipes[pipe] = None
 
     def forget(self, pipe: _Pipe) -> None:
-        """A pipe has ended."""
         self._pipes.pop(pipe, None)
 
     def who_dialled(self, transport: asyncio.Transport) -> int:
-        """The node whose process owns the other end of a connection; 0 if it is none's."""
+        """Return the node whose process owns the other end of a connection, or 0 if no node does."""
         here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
         inode = socket_inode(there[1], here[1])
         if inode:
@@ -176,7 +173,7 @@ class _Pipe:
         proxy.keep(self)
 
     def feed(self, data: bytes) -> None:
-        """Bytes came from the source."""
+        """Forward bytes from the source, after the link's delay."""
         delay_s = self._proxy.delay_of(self.link)
         if delay_s or self._late:
             self._late.append(data)
@@ -203,7 +200,7 @@ class _Pipe:
             self._dead = asyncio.get_running_loop().call_later(DEAD_S, self.abort)
 
     def look(self) -> None:
-        """Links have changed."""
+        """Forward the buffered bytes if the link is no longer blocked."""
         if self._held and not self._proxy.is_blocked(self.link) and not self._ended:
             self._sink.write(b"".join(self._held))
             self._held.clear()
@@ -220,7 +217,7 @@ class _Pipe:
         self._sink.abort()
 
     def end(self) -> None:
-        """One end is gone; what is held is lost."""
+        """End the pipe and discard its buffered bytes, because one side is gone."""
         self._ended = True
         self._proxy.forget(self)
         if self._dead is not None:
@@ -278,7 +275,7 @@ class _Front(asyncio.Protocol):
             self._onward.feed(data)
 
     def from_upstream(self, data: bytes) -> None:
-        """The node answered."""
+        """Forward the node's response."""
         if self._filter is not None:
             data = self._filter.from_server(data)
         if data and self._back is not None:
@@ -291,7 +288,7 @@ class _Front(asyncio.Protocol):
         self.end()
 
     def end(self) -> None:
-        """Either side is gone."""
+        """Close both sides, because one of them is gone."""
         for pipe in (self._onward, self._back):
             if pipe is not None:
                 pipe.end()

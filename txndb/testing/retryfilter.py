@@ -9,15 +9,15 @@ number `at`, as the server would have failed them: nothing of the transaction is
 25P02 until ROLLBACK, and ROLLBACK TO SAVEPOINT does not help (rule K7).
 
 Invariants
-1. What is answered and what happened agree: the block that was told 40001 is rolled back at the server.
-2. Answers keep the order of the questions: what the filter says itself waits until the server has answered what was
+1. What is answered and what happened agree: the block that got 40001 is rolled back at the server.
+2. Responses keep the order of the requests: the filter's own wait until the server has answered the requests that were
    sent before.
 3. Before the first ReadyForQuery, and while no block is to fail, everything passes unchanged.
 
 Limits: a statement alone is never failed, for the server replays it itself, up to fifty times (rule K6).
-Not failed either, though the server may tell them 40001: COPY, and outside of blocks several statements in one simple
-query or before one Sync. Within a block, several statements in one simple query count as one.
-Source of the message formats: PostgreSQL 15 documentation, chapter 55.7. Driven by `world` and by `proxy`.
+Not failed either, though the server may fail them with 40001: COPY, and outside of blocks several statements in one
+simple query or before one Sync. Within a block, several statements in one simple query count as one. Source of the
+message formats: PostgreSQL 15 documentation, chapter 55.7. Driven by `world` and by `proxy`.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ _ENDS: Final = ("COMMIT", "END", "ROLLBACK", "ABORT")
 
 
 class FailurePlan(msgspec.Struct):
-    """What is still to fail; shared by all connections of a cluster."""
+    """The failures that are still to be injected. All connections of a cluster share it."""
 
     count: int = 0
     at: int = 1
     fired: int = 0
-    """How many blocks were failed since."""
+    """The number of blocks that have failed since the last call of `fail`."""
 
     def fail(self, count: int, at: int = 1) -> None:
         """The next `count` blocks fail at their statement number `at` (1 is the first after BEGIN; COMMIT counts)."""
@@ -66,7 +66,7 @@ class FailurePlan(msgspec.Struct):
         self.count, self.at, self.fired = count, at, 0
 
     def describe(self) -> str:
-        """What is to fail, as a line of a cluster's story."""
+        """Describe the planned failures, as a line of a cluster's story."""
         return f"40001 for the next {self.count} transaction blocks, at statement {self.at}"
 
     def take(self, statement: int) -> bool:
@@ -79,8 +79,9 @@ class FailurePlan(msgspec.Struct):
 
 
 class _Answer(msgspec.Struct):
-    """One ReadyForQuery to come. `ready`: the filter's own answer. `before` goes before the server's, whose status is
-    replaced where `status` says so; `silent` swallows the server's answer."""
+    """The handling of one expected ReadyForQuery. `ready` is a response of the filter itself. Otherwise `before`
+    precedes the server's ReadyForQuery, `status` replaces its status, and `silent` drops the server's other messages.
+    """
 
     ready: bytes = b""
     before: bytes = b""
@@ -89,7 +90,7 @@ class _Answer(msgspec.Struct):
 
 
 class _Messages:
-    """Cuts a stream into (type, whole message)."""
+    """Splits a stream into (type, whole message) pairs."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -110,7 +111,7 @@ class _Messages:
 
 
 class RetryFilter:
-    """One conversation."""
+    """The filter of one connection."""
 
     def __init__(self, plan: FailurePlan) -> None:
         self._plan = plan
@@ -123,16 +124,16 @@ class RetryFilter:
         self._failed = False
         self._count = 0
         self._skipping = False
-        """Within a batch whose Execute was failed: everything up to its Sync is left out."""
+        """Whether messages are dropped up to the next Sync, after a failed Execute."""
         self._own: list[bytes] = []
-        """What the filter answers to the batch that is coming in, while the block is failed."""
+        """The filter's own responses to the incoming batch, while the block is failed."""
         self._ending = False
         self._answers: deque[_Answer] = deque()
 
     # --- the client's side
 
     def from_client(self, data: bytes) -> tuple[bytes, bytes]:
-        """(bytes for the server, bytes for the client)."""
+        """Filter the client's bytes, and return (bytes for the server, bytes for the client)."""
         if not self._started:
             return data, b""
         out: list[bytes] = []
@@ -159,7 +160,7 @@ class RetryFilter:
             out.append(whole)
 
     def _note(self, verb: str) -> bool:
-        """Count a statement; whether it is to fail."""
+        """Count a statement, and return whether it must fail."""
         if verb in ("BEGIN", "START"):
             self._in_block, self._count = True, 0
             return False
@@ -212,7 +213,7 @@ class RetryFilter:
         self._answers.append(_Answer(before=before, silent=True))
 
     def _take_failed(self, kind: str, whole: bytes, out: list[bytes]) -> None:
-        """The client goes on in a block that has failed: only its end reaches the server."""
+        """Handle a message in a failed block. Only the end of the block reaches the server."""
         if kind == "Q":
             if _verb(whole[5:-1]) in _ENDS:
                 self._end_failed(out, backend.command_complete("ROLLBACK"))
@@ -250,7 +251,7 @@ class RetryFilter:
     # --- the server's side
 
     def from_server(self, data: bytes) -> bytes:
-        """Bytes for the client."""
+        """Filter the server's bytes, and return the bytes for the client."""
         if not self._started:
             if data not in _REFUSED_TLS:
                 self._started = any(kind == _READY for kind, _ in self._server.feed(data))
@@ -271,7 +272,7 @@ class RetryFilter:
         return b"".join(out)
 
     def _own_answers(self) -> bytes:
-        """What the filter itself has to say now: all questions before it have been answered."""
+        """Return the filter's own responses that are due, because all earlier requests are answered."""
         out = []
         while self._answers and self._answers[0].ready:
             out.append(self._answers.popleft().ready)
@@ -289,7 +290,7 @@ def ready_bytes(status: bytes) -> bytes:
 
 
 def _verb(sql: bytes) -> str:
-    """What a statement does: its first word, with `ROLLBACK TO` told apart from ROLLBACK."""
+    """Return a statement's first word, or `ROLLBACK TO` for a rollback to a savepoint."""
     words = sql.decode("utf-8", "replace").replace(";", " ").upper().split()
     if not words:
         return ""

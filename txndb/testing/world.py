@@ -1,4 +1,4 @@
-"""`SimulatedCluster`: a whole cluster inside this program, under virtual time, spoken to with the ordinary driver.
+"""`SimulatedCluster`: a whole cluster inside this program, under virtual time, used through the ordinary driver.
 
     with SimulatedCluster(nodes=3, seed=7) as world:
         connection = world.connect()
@@ -49,7 +49,7 @@ from txndb.testing.retryfilter import FailurePlan, RetryFilter
 STEP_US: Final = 1_000
 READY_BOUND_US: Final = 60_000_000
 ERROR_BOUND_US: Final = 5_000
-"""E of a world with more than one clock: `skew` stays within it."""
+"""The default clock error bound E, which a `skew` should stay within."""
 
 
 class WorldError(AssertionError):
@@ -57,7 +57,7 @@ class WorldError(AssertionError):
 
 
 class SimulatedCluster:
-    """See the module. `error_bound_us` is E, the clock error the cluster is told to expect."""
+    """A simulated cluster, as the module's docstring describes. `error_bound_us` is the clock error bound E."""
 
     def __init__(self, nodes: int = 3, seed: int = 1, *, error_bound_us: int = ERROR_BOUND_US) -> None:
         if nodes < 1:
@@ -77,7 +77,7 @@ class SimulatedCluster:
             clock=ClockOptions(error_bound_us=error_bound_us),
         ).hosts()
         self._servers: dict[int, tuple[int, PgServer]] = {}
-        """By node: the boot it belongs to, and the front door."""
+        """Each node's pgwire server, with the number of the boot that it belongs to."""
         for host in self._hosts:
             host.start()
             self._until_ready(host)
@@ -89,7 +89,7 @@ class SimulatedCluster:
         held = [one for brain in brains for one in brain.node.store.descriptors()]
         return bool(held) and all(len(one.sure_nodes()) >= wanted for one in held)
 
-    # --- what a program uses
+    # --- access
 
     @property
     def nodes(self) -> tuple[int, ...]:
@@ -103,7 +103,7 @@ class SimulatedCluster:
 
     @property
     def story(self) -> list[str]:
-        """What happened lately, a line each with its virtual time."""
+        """The recent events, one line each with its virtual time."""
         return list(self._trace.story)
 
     def connect(
@@ -149,14 +149,14 @@ class SimulatedCluster:
         self._network.block(links)
 
     def crash(self, node: int) -> None:
-        """Power loss: the process is gone, and what it had not synced perhaps too."""
+        """Cut a node's power. Its process ends, and unsynced writes may be lost."""
         host = self._host(node)
         if not host.alive:
-            host.note("lost power without a process")  # a killed one left unsynced writes, which go now
+            host.note("lost power without a process")  # A killed process left unsynced writes, which go now.
         host.power_off()
 
     def kill(self, node: int) -> None:
-        """kill -9: the process is gone, its machine stays."""
+        """Kill a node's process, as kill -9 does. Its machine stays up."""
         self._host(node).kill()
 
     def restart(self, node: int) -> None:
@@ -182,8 +182,8 @@ class SimulatedCluster:
             host.incarnation.resume()
 
     def skew(self, node: int, offset_us: int) -> None:
-        """Set a node's wall clock off by so much. Beyond E the node's clock lies to it: data stays right, the order of
-        real time may not (what the cluster then promises is in `docs/guarantees.md`)."""
+        """Offset a node's wall clock. Beyond E, data stays correct but real-time order may not (see
+        `docs/guarantees.md`)."""
         host = self._host(node)
         host.note(f"has its clock off by {offset_us} us")
         host.clock.jump(offset_us)
@@ -214,7 +214,7 @@ class SimulatedCluster:
                 host.incarnation.context.copy().run(host.brain.validate)
 
     def close(self) -> None:
-        """The world ends; open connections are dead."""
+        """Stop all nodes, which breaks any open connections."""
         for host in self._hosts:
             host.kill()
         self._loop.bury()
@@ -227,10 +227,10 @@ class SimulatedCluster:
     ) -> None:
         self.close()
 
-    # --- inside
+    # --- internals
 
     def dial(self, node: int) -> Link:
-        """A fresh connection to a node's front door; `OSError` when it does not serve."""
+        """Open a link to a node's pgwire server, or raise `OSError` if the node does not serve."""
         host = self._host(node)
         brain = host.brain
         if not host.ready or not isinstance(brain, NodeBrain):
@@ -266,7 +266,7 @@ class SimulatedCluster:
 
 
 class _Dialer:
-    """Opens the driver's conversations: the nodes in order, starting with the one that answered last."""
+    """The driver's dialer for simulated nodes. It tries them in order, starting with the one that answered last."""
 
     def __init__(self, world: SimulatedCluster, order: list[int], user: str, database: str) -> None:
         self._world = world
@@ -301,7 +301,7 @@ class _Dialer:
         return _Dialer(self._world, list(self._order), user or self._user, database or self._database)
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because this dialer holds no resources."""
 
 
 __all__ = ["SimulatedCluster", "WorldError"]

@@ -1,4 +1,4 @@
-"""Making certificates: an authority, and those it gives to nodes and clients. Keys are ECDSA P-256."""
+"""Creates a certificate authority and issues certificates to nodes and clients. Keys are ECDSA P-256."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ _ROLE_BYTES_MAX: Final = 63
 
 
 def new_authority(days: int) -> Identity:
-    # A name of its own, so that an old and a new one can be trusted side by side.
+    # The name is unique, so that an old and a new authority can be trusted side by side.
     return _issue(None, f"txndb authority {secrets.token_hex(4)}", days)
 
 
 def new_node(authority: Identity, hosts: Sequence[str], days: int) -> Identity:
-    """`hosts`: the names and addresses by which clients reach it."""
+    """Issue a node certificate. `hosts` are the names and addresses by which clients reach the node."""
     names = dict.fromkeys(map(_host, (*hosts, "localhost", "127.0.0.1", "::1", NODE_NAME)))
     uses = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     return _issue(authority, NODE_NAME, days, uses, x509.SubjectAlternativeName(names))
@@ -105,7 +105,7 @@ def files_of(identity: Identity, stem: str) -> dict[str, bytes]:
 
 
 def save(directory: Path, files: dict[str, bytes]) -> None:
-    """Each appears whole, for a running node may read it; all but certificates are their owner's alone."""
+    """Write each file atomically, because a running node may read it. Only certificates are readable by others."""
     directory.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
         with tempfile.TemporaryDirectory(dir=directory) as private, open(Path(private, name), "wb") as file:

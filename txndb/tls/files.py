@@ -1,4 +1,4 @@
-"""Reading certificates and keys. What is wrong is a `FileError`."""
+"""Reads certificates and keys. Any problem raises `FileError`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def _is_der(data: bytes) -> bool:
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
-    """One in DER, or one or more in PEM."""
+    """Read one certificate in DER, or one or more in PEM."""
     data = read_bytes(path)
     try:
         if _is_der(data):
@@ -34,7 +34,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def read_key(path: Path, password: str = "") -> PrivateKeyTypes:
-    """The password is used only if the key has one."""
+    """Read a private key. The password is used only if the key is encrypted."""
     data = read_bytes(path, secret=True)
     load = serialization.load_der_private_key
     if not _is_der(data):
@@ -74,7 +74,8 @@ class Identity:
         return self.key.private_bytes(encoding, PrivateFormat.PKCS8, serialization.NoEncryption())
 
     def show_in(self, context: ssl.SSLContext) -> None:
-        """`ssl` reads keys from files only, so it gets one, locked with a password that is never written."""
+        """Load this identity into a context. `ssl` reads keys only from files, so it gets a temporary one, encrypted
+        with a password that is never written."""
         password = secrets.token_hex().encode()
         lock = serialization.BestAvailableEncryption(password)
         with tempfile.NamedTemporaryFile(buffering=0) as file:
@@ -83,7 +84,7 @@ class Identity:
 
 
 def end_point(certificate: bytes) -> bytes | None:
-    """What binds a login to a server's certificate (RFC 5929, §4.1); None for a signature without a hash."""
+    """Return a certificate's tls-server-end-point data (RFC 5929, §4.1), or None if its signature has no hash."""
     try:
         signed_with = x509.load_der_x509_certificate(certificate).signature_hash_algorithm
     except (ValueError, UnsupportedAlgorithm):

@@ -1,4 +1,4 @@
-"""Small files as editors and shells save them: with or without a byte order mark, in UTF-16, with CRLF."""
+"""Reads small files as editors and shells save them: with or without a byte order mark, in UTF-16, with CRLF."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class FileError(StoreError, sqlstate="F0000"):
 
 
 def read_bytes(path: Path, *, secret: bool = False) -> bytes:
-    """`secret`: only its owner and its group may have access."""
+    """Read a file. A `secret` file may be accessible only to its owner and its group."""
     try:
         mode = path.stat().st_mode
         if not stat.S_ISREG(mode):
@@ -27,7 +27,7 @@ def read_bytes(path: Path, *, secret: bool = False) -> bytes:
 
 
 def stamp(path: Path) -> tuple[int, ...]:
-    """Changes when the file does."""
+    """Return a value that changes when the file does."""
     try:
         facts = path.stat()
     except OSError:

@@ -1,4 +1,4 @@
-"""One end of a TLS connection, without a socket: whoever has the socket keeps its waits, bounds and probes."""
+"""One end of a TLS connection, without I/O. The socket's owner remains in charge of waits, limits and probes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _RECORD_BYTES: Final = 16384
 
 
 class Tunnel:
-    """Failures are `ssl.SSLError`; `owed` then has the alert for the other end."""
+    """The TLS state of one connection. Failures raise `ssl.SSLError`; `take_output` then returns the alert to send."""
 
     def __init__(self, context: ssl.SSLContext, server_name: str | None = None) -> None:
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -24,7 +24,7 @@ class Tunnel:
         self.session = context.wrap_bio(self._in, self._out, serves, server_name)
 
     def shake(self, received: bytes) -> bool:
-        """Go on with the handshake; whether it is complete. Data may have come behind it: `open` gives that."""
+        """Continue the handshake and return whether it is complete. `decrypt` returns any data that followed it."""
         self._in.write(received)
         try:
             self.session.do_handshake()
@@ -33,7 +33,7 @@ class Tunnel:
         return True
 
     def owed(self) -> bytes:
-        """What TLS itself has to send."""
+        """Return the handshake and alert bytes that must be sent."""
         return self._out.read()
 
     def seal(self, data: bytes | bytearray | memoryview) -> bytes:
@@ -41,7 +41,7 @@ class Tunnel:
         return self._out.read()
 
     def open(self, received: bytes) -> bytes:
-        """The content of all records that are complete now."""
+        """Return the plain text of all records that are now complete."""
         waiting = self._in
         waiting.write(received)
         pieces = []
@@ -50,13 +50,13 @@ class Tunnel:
                 piece = self.session.read(_RECORD_BYTES)
             except ssl.SSLWantReadError:
                 break
-            if not piece:  # the other end has said goodbye
+            if not piece:  # the peer has sent close_notify
                 waiting.read()
             pieces.append(piece)
         return b"".join(pieces)
 
     def goodbye(self) -> bytes:
-        """Tells the other end that nothing was cut off. Its answer is not waited for."""
+        """Return the close_notify alert, which shows that nothing was truncated. The peer's reply is not awaited."""
         with contextlib.suppress(ssl.SSLError):
             self.session.unwrap()
         return self._out.read()
@@ -75,7 +75,7 @@ class Tunnel:
 
 
 def reason_of(error: OSError) -> str:
-    """OpenSSL's words without its codes and source lines."""
+    """Return OpenSSL's message without its codes and source lines."""
     if said := getattr(error, "verify_message", ""):
         return f"certificate verify failed: {said}"
     if said := getattr(error, "reason", ""):

@@ -1,7 +1,7 @@
 """`txndb bench`: small workloads against any PostgreSQL URL, txndb's or PostgreSQL's own.
 
 The client shares its machine with what it measures, so it must cost little: one thread a client, statements
-prepared once, no result converted. It speaks through libpq where psycopg is installed, else through txndb's driver.
+prepared once, no result converted. It uses libpq where psycopg is installed, else txndb's driver.
 
     insert  one row with a new key
     update  one row chosen at random
@@ -36,7 +36,7 @@ _RETRY: Final = b"40001"
 
 
 class BenchResult(msgspec.Struct, frozen=True):
-    """One run's figures; `--json` prints it."""
+    """The results of one run, which `--json` prints."""
 
     workload: str
     clients: int
@@ -59,7 +59,7 @@ class StatementError(Exception):
 
 
 def open_line(url: str) -> Line:
-    """A connection through the best driver that is installed."""
+    """Open a connection through libpq if psycopg is installed, or else through txndb's driver."""
     try:
         from txndb.tools.libpq import LibpqLine
     except ImportError:
@@ -82,7 +82,7 @@ class Client:
         self._line = open_line(url)
 
     def prepare(self, name: str, sql: str) -> bytes:
-        """Prepare a statement; the name to run it by."""
+        """Prepare a statement, and return the name to run it by."""
         key = name.encode()
         self._statements.append((key, sql.encode()))
         self._line.prepare(key, sql.encode())
@@ -103,7 +103,7 @@ class Client:
             raise StatementError(error.sqlstate.encode(), error.message) from error
 
     def give_up(self) -> None:
-        """After a failed transaction: be outside of one, on a live connection."""
+        """After a failure, roll back the transaction, or reconnect if the connection is broken."""
         if self._line.broken:
             self._line.close()
             self._line = open_line(self._url)
@@ -132,7 +132,7 @@ def is_txndb(connection: Line) -> bool:
 
 
 def create(connection: Line, table: str, columns: str) -> None:
-    """A fresh table."""
+    """Create a table, dropping an existing one."""
     connection.execute(f"DROP TABLE IF EXISTS {table}".encode())
     connection.execute(f"CREATE TABLE {table} ({columns})".encode())
 
@@ -303,7 +303,7 @@ def run_bench(name: str, urls: Sequence[str], clients: int, seconds: float, rows
 
 
 def _drive(client: Client, workload: Workload, gate: threading.Barrier, seconds: float) -> None:
-    """One client's thread."""
+    """Run one client's transactions, in its own thread."""
     once = workload.transaction(client)
     gate.wait()
     clock = time.perf_counter
@@ -317,7 +317,7 @@ def _drive(client: Client, workload: Workload, gate: threading.Barrier, seconds:
 
 
 def _one(client: Client, once: Callable[[], None], end_s: float) -> bool:
-    """One transaction, replayed while it answers 40001; whether it happened."""
+    """Run one transaction, retrying on 40001, and return whether it committed."""
     while True:
         try:
             once()
@@ -328,7 +328,7 @@ def _one(client: Client, once: Callable[[], None], end_s: float) -> bool:
             client.give_up()
         except (StatementError, Error) as e:
             error = StatementError(b"08006", str(e))
-            time.sleep(0.1)  # the server is away: do not dial it in a tight loop
+            time.sleep(0.1)  # The server is down; do not dial it in a tight loop.
         if error.sqlstate != _RETRY:
             client.errors += 1
             client.first_error = client.first_error or f"{error.sqlstate.decode()} {error}"
@@ -355,7 +355,7 @@ def _summary(name: str, crew: Sequence[Client], seconds: float) -> BenchResult:
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
-    """The nearest-rank percentile of ordered values; 0 of none."""
+    """Return the nearest-rank percentile of sorted values, or 0 if there are none."""
     if not ordered:
         return 0.0
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]

@@ -8,9 +8,8 @@ A client whose gateway died in the middle of COMMIT asks another one: it tries t
 entry is there – the transfer happened – or the void one now keeps it from ever happening. So `ambiguous` counts only
 what the database itself called unknown (08007), and stays 0.
 
-`ok` means: transfers happened, the total never changed, the ledger holds exactly the transfers acknowledged or
-resolved,
-nothing was ambiguous, and all replicas of each range agree at one log index.
+`ok` means that transfers happened, the total never changed, the ledger holds exactly the acknowledged or resolved
+transfers, nothing was ambiguous, and all replicas of each range agree at one log index.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ Story = Callable[["Demo"], Awaitable[None]]
 
 
 class DemoResult(msgspec.Struct, frozen=True):
-    """The figures of one run; `--json` prints it."""
+    """The results of one run, which `--json` prints."""
 
     transfers: int
     tps: float
@@ -67,7 +66,7 @@ class DemoResult(msgspec.Struct, frozen=True):
 
 @dataclass
 class Tally:
-    """What the clients saw so far."""
+    """The counts of what the clients have seen so far."""
 
     transfers: int = 0
     retries: int = 0
@@ -102,7 +101,7 @@ class Demo:
         story: Story | None = None,
         splits: Sequence[int] = SPLITS,
     ) -> None:
-        """`story`: what else is done to the cluster; the transfers end with it."""
+        """`story` is an extra scenario to run against the cluster. The transfers end when it does."""
         self._story = story
         self._splits = splits
         self.cluster = cluster
@@ -135,7 +134,7 @@ class Demo:
         return await self._judge(before, lasted_s)
 
     async def _under_load(self, before: int, watch: Callable[[Demo], None]) -> None:
-        """Clients, reader and killer, all until the time is over."""
+        """Run the clients, the reader and the kill until the time is over."""
         async with asyncio.TaskGroup() as group:
             for number in range(CLIENTS):
                 group.create_task(self._client(number))
@@ -209,7 +208,7 @@ class Demo:
         return nodes[gateway % len(nodes)]
 
     async def _transfer(self, conn: Connection) -> None:
-        """One transfer, retried until it happened, the time is over or the connection is lost."""
+        """Run one transfer, retrying until it commits, the time is over or the connection is lost."""
         source, target = self._rand.sample(range(ACCOUNTS), 2)
         amount, name = self._rand.randint(1, 9), uuid.uuid4()
         committing = False
@@ -227,7 +226,7 @@ class Demo:
                 self.tally.committed()
                 return
             except Error as e:
-                if e.fields.get("C") == "08007":  # the gateway's word, not the driver's
+                if e.fields.get("C") == "08007":  # reported by the gateway, not by the driver
                     self.tally.ambiguous += 1
                     self.tally.unresolved.append(name)
                 elif not e.fields and committing:
@@ -255,7 +254,7 @@ class Demo:
                 self.tally.transfers += 1
 
     async def _reader(self, expected: int) -> None:
-        """Add up all balances now and then, each time elsewhere."""
+        """Sum all balances periodically, each time on another node."""
         gateway = 0
         while self.elapsed_s < self.seconds:
             gateway += 1
@@ -291,12 +290,12 @@ class Demo:
 
 
 async def connect(node: LocalNode) -> Connection:
-    """A client of one node."""
+    """Connect to one node."""
     return await aio.connect(node.url_with(connect_timeout="5"), autocommit=True)
 
 
 async def scalar(conn: Connection, query: str) -> int:
-    """The one number a query answers."""
+    """Return the single number that a query yields."""
     cursor = await conn.execute(query)
     row = await cursor.fetchone()
     value: Decimal | int | None = row[0] if row is not None else None
@@ -304,16 +303,18 @@ async def scalar(conn: Connection, query: str) -> int:
 
 
 async def total(conn: Connection) -> int:
-    """All balances in one snapshot."""
+    """Sum all balances in one snapshot."""
     return await scalar(conn, "SELECT sum(balance) FROM accounts")
 
 
 async def replicas_agree(
     nodes: Sequence[LocalNode], timeout_s: float = AGREE_TIMEOUT_S, *, complete: bool = True
 ) -> bool:
-    """Whether all replicas of each range hold the same bytes. They are compared once they have applied the same
-    index; a difference at one index is final, replicas that never get there disagree as well. `complete`: and whether
-    nothing is missing, neither a replica of a range nor every range at a node."""
+    """Return whether all replicas of each range hold the same bytes.
+
+    Replicas are compared once they have applied the same index. A difference at one index is final, and replicas that
+    never reach the same index also disagree. With `complete`, no range may lack a replica and no node may be empty.
+    """
     client = RpcClient(next((node.keyring.certificates for node in nodes if node.keyring), None))
     deadline_s = time.monotonic() + timeout_s
     try:
@@ -340,7 +341,7 @@ async def _checksums(client: RpcClient, nodes: Sequence[LocalNode]) -> list[dict
 
 
 def compare(nodes: list[dict[int, tuple[int, str]]], *, complete: bool = True) -> bool | None:
-    """True: all replicas agree; False: two differ at one index; None: not comparable yet."""
+    """Return True if all replicas agree, False if two differ at one index, or None if they are not comparable yet."""
     settled = bool(nodes) and (all(nodes) if complete else any(nodes))
     replicas = min(3, len(nodes)) if complete else 1
     for range_id in sorted({range_id for node in nodes for range_id in node}):
@@ -354,7 +355,7 @@ def compare(nodes: list[dict[int, tuple[int, str]]], *, complete: bool = True) -
 
 
 def describe(result: DemoResult) -> list[tuple[str, str]]:
-    """The result as lines for a person."""
+    """Return the result as (label, value) lines for display."""
     verdict: Callable[[Any], str] = lambda good: "yes" if good else "NO"  # noqa: E731
     return [
         ("transfers", f"{result.transfers:,} ({result.tps:,.0f}/s, {result.retries:,} retried)"),

@@ -1,4 +1,4 @@
-"""`txndb demo` on the terminal: progress bar, result, shell. The story itself is `txndb.tools.demo`."""
+"""The terminal side of `txndb demo`: progress bar, result and shell. The scenario is in `txndb.tools.demo`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def run_demo(
     secure: bool = False,
     grow: bool = False,
 ) -> bool:
-    """The whole command; whether the demo was ok."""
+    """Run the command `demo`, and return whether its checks passed."""
     from txndb.tools.keyring import Keyring
     from txndb.tools.localcluster import LocalCluster
 

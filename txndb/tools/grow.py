@@ -23,7 +23,7 @@ _COLOURS: Final = {"live": "green", "silent": "yellow", "dead": "red"}
 
 
 class Holder(NamedTuple):
-    """A node, as the cluster sees it."""
+    """A node's row of `txndb_internal.nodes`."""
 
     node_id: int
     liveness: str
@@ -41,14 +41,14 @@ def is_even(holders: list[Holder]) -> bool:
 
 
 class Growing:
-    """The story, and what there is to see of it."""
+    """The scenario of `--grow`, and its live display."""
 
     def __init__(self) -> None:
         self.holders: list[Holder] = []
         self.told: list[str] = []
 
     async def play(self, demo: Demo) -> None:
-        """From three nodes on."""
+        """Run the scenario, starting from three nodes."""
         cluster = demo.cluster
         async with await connect(cluster.nodes[0]) as conn:
             await conn.execute(f"SET CLUSTER SETTING node_dead_after = '{DEAD_AFTER}'")
@@ -90,7 +90,7 @@ class Growing:
         raise UnavailableError(f"not over after {STEP_S:g} s: {what}")
 
     def picture(self, demo: Demo) -> RenderableType:
-        """Of this moment."""
+        """Render the current state."""
         table = Table("node", "state", "replicas (● leads, ○ follows)", box=None)
         for one in self.holders:
             state = one.liveness if one.membership == "active" else one.membership

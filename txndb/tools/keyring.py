@@ -1,4 +1,4 @@
-"""Certificates for a cluster that lives for one run. Nobody is trusted without one, on loopback neither."""
+"""Certificates for a cluster that lives for one run. Every client must authenticate, even on loopback."""
 
 from __future__ import annotations
 
@@ -38,5 +38,5 @@ class Keyring:
         monitoring.show_in(self.monitoring)
 
     def certificates(self) -> Certificates:
-        """To call nodes as one of them."""
+        """Return the node certificates, with which a tool can call nodes as a peer."""
         return Certificates(self.directory)

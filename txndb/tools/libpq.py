@@ -1,4 +1,4 @@
-"""The benchmark's `Line` through libpq (the extra `psycopg`): it costs the client less time."""
+"""The benchmark's connection through libpq (the extra `psycopg`), which costs the client less time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _OK: Final = (pq.ExecStatus.COMMAND_OK, pq.ExecStatus.TUPLES_OK)
 
 
 def as_our_error(error: psycopg.Error) -> Error:
-    """Without a SQLSTATE unless the server gave one."""
+    """Convert psycopg's error to the driver's. It has a SQLSTATE only if the server sent one."""
     message = error.diag.message_primary or " ".join(str(error).split())
     return Error(message, sqlstate=error.sqlstate or "", detail=error.diag.message_detail or "")
 
@@ -26,7 +26,7 @@ def _check(result: pq.abc.PGresult) -> int:
 
 
 class LibpqLine:
-    """Its blocking calls do not hold the interpreter's lock."""
+    """A `BenchConnection` through libpq, whose blocking calls release the GIL."""
 
     def __init__(self, url: str) -> None:
         try:

@@ -1,4 +1,4 @@
-"""What the benchmark needs of a connection, and the one of txndb's own driver. `libpq` has the other."""
+"""The benchmark's connection interface, and its implementation over txndb's driver. `libpq` has the other one."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def _as_libpq_reads(url: str) -> str:
 
 
 class OwnLine:
-    """A `Line` that needs nothing installed."""
+    """A `BenchConnection` through txndb's driver, which needs no other package."""
 
     def __init__(self, url: str) -> None:
         try:

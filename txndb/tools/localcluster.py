@@ -3,8 +3,7 @@
 Each node is `python -m txndb.server start` with its own directory, ephemeral loopback ports and a log file. A node is
 ready when it has printed its ready line; that is waited for on its pipe, never by polling.
 
-Invariant: nodes end with `close` (or the context), by SIGTERM, and by SIGKILL if that takes too long. None outlives
-it.
+Invariant: no node outlives `close` (or the `with` block), which sends SIGTERM, and SIGKILL if that takes too long.
 """
 
 from __future__ import annotations
@@ -54,8 +53,8 @@ class LocalNode:
         prefix: Sequence[str] = (),
         keyring: Keyring | None = None,
     ) -> None:
-        """`rpc`, `sql`, `http`: where to listen. `prefix`: a command that becomes the node's process by executing its
-        arguments, as `ip netns exec NAME` does. `keyring` secures the node."""
+        """`rpc`, `sql` and `http` are the addresses to listen on. `prefix` is a command that executes its arguments as
+        the node's process, as `ip netns exec NAME` does. `keyring` secures the node."""
         self.number = number
         self.directory = directory
         self.log_path = directory / "node.log"
@@ -69,11 +68,11 @@ class LocalNode:
 
     @property
     def url(self) -> str:
-        """Where SQL clients connect."""
+        """The URL for SQL clients."""
         return self.url_with()
 
     def url_with(self, **parameters: str) -> str:
-        """The same with more of libpq's parameters."""
+        """Return `url` with additional libpq parameters."""
         query = urlencode(
             {**(self.keyring.parameters if self.keyring else {}), **parameters}, safe="/", quote_via=quote
         )
@@ -81,7 +80,7 @@ class LocalNode:
 
     @property
     def info(self) -> ReadyInfo:
-        """What the node said when it became ready."""
+        """The contents of the node's ready file."""
         if self.ready is None:
             raise StoreError(f"node {self.number} has not become ready")
         return self.ready
@@ -108,7 +107,7 @@ class LocalNode:
         if join:
             command += ["--join", ",".join(join)]
         with open(self.log_path, "ab") as log:
-            # A process group of its own: Ctrl-C at the terminal is for the program in front, not for the nodes.
+            # The node gets its own process group, so that Ctrl-C at the terminal does not reach it.
             self.process = subprocess.Popen(
                 command,
                 stdout=subprocess.PIPE,
@@ -135,7 +134,7 @@ class LocalNode:
         return self.ready
 
     def status(self) -> dict[str, Any]:
-        """What its /status page says; `OSError` if the node does not answer."""
+        """Return the node's /status page, or raise `OSError` if the node does not answer."""
         scheme, context = ("https", self.keyring.monitoring) if self.keyring else ("http", None)
         with urlopen(
             f"{scheme}://{self.info.http}/status", timeout=STATUS_TIMEOUT_S, context=context
@@ -143,15 +142,14 @@ class LocalNode:
             return msgspec.json.decode(answer.read(), type=dict[str, Any])
 
     def kill(self) -> None:
-        """SIGKILL: nothing is flushed, nobody is told."""
+        """Kill the node with SIGKILL, so that it neither flushes nor notifies its peers."""
         self._end(graceful=False)
 
     def stop(self) -> int:
-        """SIGTERM, and SIGKILL if that is ignored; the exit code."""
+        """Stop the node with SIGTERM, or SIGKILL if it ignores that, and return the exit code."""
         return self._end(graceful=True)
 
     def last_log_line(self) -> str:
-        """What the node said last."""
         lines = self.log_path.read_text("utf-8", "replace").splitlines() if self.log_path.exists() else []
         return lines[-1] if lines else "no log"
 
@@ -175,8 +173,8 @@ class LocalNode:
 
 
 def wait_replicated(nodes: Sequence[LocalNode], timeout_s: float = START_TIMEOUT_S) -> None:
-    """Wait until every range has all its replicas. Nodes are ready before: who loses one then loses what it alone held
-    until it is back. `StoreError` after the timeout."""
+    """Wait until every range has all its replicas, or raise `StoreError` after the timeout. Nodes are ready earlier,
+    but until then the ranges that only one node holds are unavailable while it is down."""
     deadline_s = time.monotonic() + timeout_s
     while not replicated([node.status() for node in nodes]):
         if time.monotonic() > deadline_s:
@@ -204,7 +202,7 @@ class LocalCluster:
         self.nodes = list(islice(self._new, nodes))
 
     def start(self) -> None:
-        """Found the cluster with the first node, then let the others join at once."""
+        """Bootstrap the cluster with the first node, then let the others join concurrently."""
         first, *others = self.nodes
         try:
             first.spawn()
@@ -218,7 +216,7 @@ class LocalCluster:
             raise
 
     def add(self) -> LocalNode:
-        """One more node joins; it is among `nodes` when it is ready."""
+        """Start one more node, and append it to `nodes` when it is ready."""
         node = next(self._new)
         try:
             self.restart(node)

@@ -1,1 +1,1 @@
-"""Who may reach a node: its certificates, the rules for clients, and the ways of logging in."""
+"""Access control of a node: certificates, pg_hba.conf rules and authentication methods."""

@@ -1,7 +1,7 @@
-"""Deciding whether a client is who it says, for the SQL port and the http port.
+"""Client authentication for the SQL port and the HTTP port.
 
-Invariant: before its proof a client cannot tell a role that is missing, has no password or an expired one from one
-whose password it does not know. The log can. What a role may do afterwards is the session's business.
+Invariant: an unauthenticated client cannot distinguish a wrong password from a role that is missing, has no password or
+has an expired one. Only the log shows the difference. The session checks privileges after the login.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from txndb.sql.session.logins import Login
 
 
 class WrongPassword(SqlError):
-    """`reason` is for the log alone."""
+    """Password authentication failed. `reason` is logged but never sent to the client."""
 
     def __init__(self, user: str, reason: str) -> None:
         super().__init__("28P01", f'password authentication failed for user "{user}"')
@@ -26,11 +26,15 @@ class WrongPassword(SqlError):
 
 
 async def _nobody(name: str) -> None:
-    """For a server that knows no roles."""
+    """Find no role. This is the default for a server without a catalog."""
 
 
 class Authenticator:
-    """`secret`: the same on all nodes and unknown to strangers. `tells_all`: also successes are logged."""
+    """Applies the pg_hba.conf rules, checks passwords and writes the audit log.
+
+    `secret` is the same on all nodes and unknown to unauthenticated clients. With `logs_successes`, successful logins
+    are logged too.
+    """
 
     def __init__(
         self,
@@ -51,7 +55,7 @@ class Authenticator:
         self.refusals = 0
 
     async def method_for(self, client: Client, *, may_trust: bool = True) -> str:
-        """`trust` or `cert` if the client is in, `password` if it has yet to prove one. Else 28000."""
+        """Return `trust` or `cert` if the client is authenticated, `password` if it must prove one, or raise 28000."""
         rule = await self._rule_for(client)
         method = "cert-or-scram" if rule.method == "trust" and not may_trust else rule.method
         named = client.certified == client.user
@@ -78,14 +82,14 @@ class Authenticator:
         )
 
     def verifier_of(self, user: str, login: Login | None) -> Verifier:
-        """The role's, or one that looks like it and fits no password."""
+        """Return the role's SCRAM verifier, or a mock verifier that matches no password."""
         if login is not None and login.verifier is not None:
             return login.verifier
         salt = hmac.digest(self._secret, user.encode(), "sha256")[:SALT_BYTES]
         return Verifier(ITERATIONS, salt, bytes(32), bytes(32))
 
     async def judge(self, client: Client, login: Login | None, *, proved: bool) -> None:
-        """The verdict on a password, when the brake allows one."""
+        """Wait for the login throttle, then raise `WrongPassword` unless the password was proved and is valid."""
         if login is None or login.verifier is None:
             reason = "the role has no password" if login else "no such role"
         else:

@@ -1,4 +1,4 @@
-"""The directory of `--certs`, as the TLS contexts of a node's three ports."""
+"""Builds the TLS contexts of a node's three ports from the `--certs` directory."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ TOKEN_CHARS_MIN: Final = 16
 def _context(
     own: Identity, roots: bytes, demand: ssl.VerifyMode, protocol: str, *, dials: bool = False
 ) -> ssl.SSLContext:
-    # Not create_default_context, whose demands on certificates differ between versions of Python.
+    # The certificate checks of create_default_context differ between Python versions, so it is not used.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT if dials else ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     if not dials:
-        context.num_tickets = 0  # each connection shows its certificate anew
+        context.num_tickets = 0  # Without session resumption, each connection presents its certificate.
     context.verify_mode = demand
     context.hostname_checks_common_name = False
     context.load_verify_locations(cadata=roots.decode())
@@ -46,22 +46,22 @@ def _context(
 
 
 class Mutual:
-    """TLS in which both ends show a node's certificate."""
+    """Mutual TLS, in which both ends present a node certificate."""
 
     def __init__(self, own: Identity, roots: bytes) -> None:
         self.roots, self.key, self.chain = roots, own.key_bytes(), as_pem(own.chain)
-        """In PEM, for gRPC."""
+        """These three are in PEM, for gRPC."""
         self.listening = _context(own, roots, ssl.CERT_REQUIRED, "h2")
         self.dialling = _context(own, roots, ssl.CERT_REQUIRED, "h2", dials=True)
 
     @classmethod
     def private(cls) -> Mutual:
-        """One whose keys only this process has."""
+        """Create a configuration with fresh keys that only this process has."""
         authority = new_authority(_FOR_EVER_DAYS)
         return cls(new_node(authority, (), _FOR_EVER_DAYS), as_pem(authority.chain))
 
     def try_out(self) -> None:
-        """Shake hands with itself: `ssl.SSLError` says what every other node would."""
+        """Perform a handshake with itself, and raise the `ssl.SSLError` that any other node would get."""
         caller, listener = Tunnel(self.dialling, NODE_NAME), Tunnel(self.listening)
         caller.shake(b"")
         while not listener.shake(caller.owed()):
@@ -69,7 +69,7 @@ class Mutual:
 
 
 class Certificates:
-    """What the directory held at one moment. `FileError` if a node could not work with it."""
+    """The contents of the certificate directory at one moment. Unusable files raise `FileError`."""
 
     def __init__(self, directory: Path) -> None:
         roots = read_certificates(directory / "ca.crt")

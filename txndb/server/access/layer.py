@@ -1,8 +1,7 @@
-"""TLS between a transport and its protocol, to be put in at any moment.
+"""A TLS layer that can be inserted between a transport and its protocol at any moment.
 
-asyncio's `start_tls` cannot be given bytes that were already read, and each port tells TLS by its first byte.
-
-Invariant: the protocol above gets no byte, and none of its bytes leaves, before the handshake is complete.
+asyncio's `start_tls` cannot be given bytes that were already read, and each port detects TLS by the first byte.
+Invariant: the protocol above neither receives nor sends a byte before the handshake is complete.
 """
 
 from __future__ import annotations
@@ -16,10 +15,10 @@ from txndb.tls.tunnel import Tunnel, reason_of
 
 
 class TlsLayer(asyncio.Protocol, asyncio.Transport):
-    """The protocol of the transport below, and the transport of the protocol that this had.
+    """Acts as the protocol of the transport below, and as the transport of that transport's former protocol.
 
-    `objection` may give a reason against the other end when the handshake is complete. `on_failure` is told it, or
-    whatever else ends TLS.
+    After the handshake, `check_peer` may return a reason to reject the peer. `on_failure` is called with that reason,
+    or with that of any other TLS failure.
     """
 
     def __init__(
@@ -38,7 +37,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._early = b""
         below.set_protocol(self)
 
-    # from below
+    # Calls from the transport below.
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -72,7 +71,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._above.connection_lost(error)
-        self._above = asyncio.Protocol()  # or only a collection of cycles would free OpenSSL's buffers
+        self._above = asyncio.Protocol()  # Break the reference cycle, which holds OpenSSL's buffers.
 
     def pause_writing(self) -> None:
         self._above.pause_writing()
@@ -80,7 +79,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     def resume_writing(self) -> None:
         self._above.resume_writing()
 
-    # from above
+    # Calls from the protocol above.
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not data or self._below.is_closing():
@@ -121,6 +120,6 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
 
 def host_of(transport: asyncio.BaseTransport) -> str:
-    """The other end's address."""
+    """Return the peer's host address."""
     peer = transport.get_extra_info("peername")
     return str(peer[0]) if isinstance(peer, tuple) else ""

@@ -1,4 +1,4 @@
-"""What is made from files, and made anew when it is needed after they have changed."""
+"""Values that are built from files, and rebuilt on the next use after the files change."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ from txndb.tls.text import FileError, stamp
 
 T = TypeVar("T")
 RETRY_S: Final = 1.0
-"""Files that failed may become good without a change: a certificate's time comes."""
+"""A failed load is retried because unchanged files can become valid, as when a certificate's validity begins."""
 
 
 class ReloadingFile(Generic[T]):
-    """Bad files are a `FileError` at the start. Later they are logged once, and the last good ones stay in force."""
+    """A value built from files. Invalid files raise `FileError` at start-up. Later they are logged once, and the last
+    valid value stays in force."""
 
     def __init__(
         self, what: str, paths: Sequence[Path], make: Callable[[], T], event: Callable[[str], None]

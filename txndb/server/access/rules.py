@@ -1,7 +1,7 @@
-"""Which client logs in how: the lines of a pg_hba.conf (PostgreSQL 15 documentation, 21.1).
+"""Parses and matches the lines of a pg_hba.conf (PostgreSQL 15 documentation, 21.1).
 
-The first line that fits decides, and without one the client is refused. What is not understood is an error and never
-passed over: a line that is left out could let somebody in.
+The first matching line decides, and a client that matches none is refused. A line that is not understood is an error,
+because skipping it could admit the wrong client.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _FIELD: Final = re.compile(rf"({_NAME}(?:,\s*{_NAME})*)|(#.*)|\S")
 
 @dataclass(frozen=True)
 class Client:
-    """What is known of one before it has proved anything. `certified`: the name in its certificate, if it has one."""
+    """A client before authentication. `certified` is the name in its certificate, if it has one."""
 
     user: str
     database: str
@@ -42,7 +42,7 @@ class Client:
 
 @dataclass(frozen=True)
 class Rule:
-    """One line. Names keep their quotes, which take the meaning from a key word."""
+    """One line of pg_hba.conf. Names keep their quotes, because a quoted name is not a key word."""
 
     encrypted: tuple[bool, ...]
     databases: list[str]

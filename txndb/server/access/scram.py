@@ -22,7 +22,10 @@ _FINAL: Final = re.compile(rb"(c=([^,]*),r=([^,]*)(?:,.*)?),p=([A-Za-z0-9+/]{43}
 
 
 class Exchange:
-    """`offer`, `challenge`, `confirm`, in this order. `end_point`: what this connection can be bound to."""
+    """One SCRAM exchange: call `offer`, `challenge` and `confirm` in this order.
+
+    `end_point` is the connection's tls-server-end-point data for channel binding.
+    """
 
     def __init__(self, verifier: Verifier, end_point: bytes | None) -> None:
         self._verifier = verifier
@@ -43,7 +46,7 @@ class Exchange:
             raise ProtocolError("malformed SCRAM message")
         if (
             first[1] == b"y,," and self._end_point
-        ):  # the client would have bound it: the offer was changed on the way
+        ):  # The client supports channel binding, so the offer was tampered with.
             raise sql_error("28000", "SCRAM channel binding negotiation error")
         self._binding = b64encode(first[1] + (self._end_point if bound else b""))
         self._nonce = first[3] + b64encode(secrets.token_bytes(18))
@@ -56,7 +59,7 @@ class Exchange:
         return challenge
 
     def confirm(self, response: bytes) -> bytes | None:
-        """The server's own proof; None if the client's is wrong."""
+        """Return the server's signature, or None if the client's proof is wrong."""
         final = _FINAL.fullmatch(response)
         if not final or final[3] != self._nonce:
             raise ProtocolError("malformed SCRAM message")

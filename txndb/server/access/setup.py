@@ -1,4 +1,4 @@
-"""What `--certs`, `--hba` and `--insecure` make of a node."""
+"""Sets up a node's access control from `--certs`, `--hba` and `--insecure`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 
 class Access:
-    """Made before anything is opened, so that a bad file stops the start and leaves nothing behind."""
+    """A node's certificates and rules. They load first, so that a bad file stops the start before anything is
+    created."""
 
     def __init__(self, config: ServerConfig, event: Callable[[str], None]) -> None:
         self._event = event
@@ -46,9 +47,9 @@ class Access:
         return {"txndb_logins_refused_total": float(gate.refusals), "txndb_certificate_seconds_left": left_s}
 
     async def advise(self, gate: Authenticator, address: str) -> None:
-        """Tell how root gets its first password, while it has none."""
+        """Log how to set root's first password, if it has none."""
         address = re.sub(r"^(0\.0\.0\.0|\[::\])", socket.gethostname(), address)
-        with contextlib.suppress(TxndbError):  # without a quorum nobody could follow the advice
+        with contextlib.suppress(TxndbError):  # Without a quorum the password could not be set anyway.
             root = await gate.find("root")
             if root is not None and root.verifier is None:
                 self._event(

@@ -1,8 +1,8 @@
-"""Slowing down whoever guesses passwords.
+"""Throttles password guessing.
 
-After some failures, verdicts for that role from that address are given one at a time with a growing pause. A right
-password waits like a wrong one, or silence would be the answer; more connections gain nothing. A gentler brake holds
-the address as a whole, against one password tried on many roles. Other addresses are never held up.
+After some failures, attempts for that role from that address are answered one at a time, with a growing delay. A
+correct password waits like a wrong one, or the delay would reveal the result; more connections gain nothing. A milder
+throttle applies to the whole address, against one password tried on many roles. Other addresses are never delayed.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ class _Failures:
 
 
 class LoginThrottle:
-    """One for a node, shared by its ports."""
+    """The login throttle of a node, shared by its ports."""
 
     def __init__(self) -> None:
         self._roles = _Failures(free=3, pause_max_s=4.0)
         self._hosts = _Failures(free=20, pause_max_s=0.25)
 
     async def hold(self, host: str, user: str, *, right: bool) -> None:
-        """Return when the verdict may be told; 28000 if too many wait for theirs."""
+        """Wait until the result of a login may be sent. Raise 28000 if too many attempts are waiting."""
         now = asyncio.get_running_loop().time
         key, deadline_s = (host, user[:64]), now() + WAIT_MAX_S
         while (until_s := max(self._roles.free_at_s(key), self._hosts.free_at_s(host))) > now():

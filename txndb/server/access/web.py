@@ -1,7 +1,7 @@
-"""The login of the http port of a secured node. Only /healthz is open, also without TLS, for probes.
+"""Authentication for the HTTP port of a secured node. Only /healthz is open, also without TLS, for probes.
 
-Monitoring's token and certificate need no catalogue, so figures can be read while the cluster has no quorum. `trust`
-counts for nothing here: a proxy on the node's machine would make everybody local.
+The monitoring token and certificate need no catalog, so metrics can be read while the cluster has no quorum. `trust`
+rules do not apply here, because a proxy on the node's machine would make every client local.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from txndb.tls.tunnel import Tunnel
 MONITORING: Final = "monitoring"
 LOOKUP_S: Final = 5.0
 ITERATIONS_MAX: Final = 100_000
-"""Here the node does the hashing, and a role may choose its own verifier."""
+"""Iterations are limited because the node hashes the password here, and a role may choose its own verifier."""
 _FIGURES: Final = ("/metrics", "/status")
 
 
@@ -34,7 +34,7 @@ def _ask(why: str) -> Response:
 
 
 class WebLogin:
-    """Stands before all pages. A connection with TLS has its `Tunnel` in the scope's state."""
+    """Middleware that authenticates every request. A TLS connection has its `Tunnel` in the scope's state."""
 
     def __init__(self, pages: ASGIApp, gate: Authenticator, token: Callable[[], str]) -> None:
         self._pages = pages
@@ -98,5 +98,5 @@ class WebLogin:
             raise sql_error("28000", f'role "{client.user}" is not permitted to log in')
         if not (login.superuser or "pg_monitor" in login.member_of):
             raise sql_error("42501", "these pages are for superusers and members of pg_monitor")
-        if self._seldom.is_due(client):  # a browser logs in anew with each request
+        if self._seldom.is_due(client):  # A browser authenticates again with each request.
             gate.admitted("http", client, method)

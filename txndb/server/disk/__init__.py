@@ -1,1 +1,1 @@
-"""A node's real files: the data directory, the disk, the thread that waits for it."""
+"""A node's real files: the data directory, the disk, and the I/O worker threads."""

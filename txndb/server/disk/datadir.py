@@ -1,11 +1,11 @@
-"""A node's data directory: one process at a time, and what it remembers beside log and engine.
+"""A node's data directory: its lock, and the files that it holds besides the log and the engine.
 
     LOCK        flock(2)ed by the process that uses the directory, holds its pid
     log/        the Raft log's segments
     engine/     RocksDB
     addresses   JSON: where this node listened last
 
-The lock is the kernel's: it goes with the process, however it ends, so there is never a stale one to remove.
+The kernel releases the lock however the process ends, so there is never a stale one to remove.
 
 Only the owner may read any of it: rows and password verifiers are not encrypted.
 """
@@ -27,7 +27,7 @@ from txndb.server.disk.files import sync_directory
 _ADDRESSES: Final = "addresses"
 _QUARANTINE: Final = "QUARANTINE"
 _OURS: Final = frozenset(("LOCK", "log", "engine", _ADDRESSES, f"{_ADDRESSES}.new", "lost+found"))
-"""What a node finds in its directory; the last is what file systems put into a fresh one."""
+"""The names that may be in a data directory. File systems create lost+found in a fresh volume."""
 
 
 _ADDRESSES_HINT: Final = "Give --sql, --rpc and --http as they were, and remove the file."
@@ -42,15 +42,17 @@ class DataDir:
 
     @classmethod
     def open(cls, path: Path) -> DataDir:
-        """Create it if it is missing, lock it; `StoreError` if another process has it, it holds something else than a
-        node's data, or it cannot be used."""
+        """Create the directory if it is missing, and lock it.
+
+        Raise `StoreError` if another process has locked it, it holds foreign files, or it cannot be used.
+        """
         try:
             must_not_be_foreign(path)
             _must_not_be_quarantined(path)
             for directory in (path, path / "log", path / "engine"):
                 if not directory.is_dir():
                     directory.mkdir(0o700, parents=True, exist_ok=True)
-                    # A power loss must not leave a founder without its data.
+                    # A power loss must not erase the data of a node that bootstrapped a cluster.
                     sync_directory(str(directory.parent))
             fd = os.open(path / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as e:
@@ -82,7 +84,7 @@ class DataDir:
         return self.path / "engine"
 
     def addresses(self) -> dict[str, str]:
-        """Where the node listened last; empty on its first start."""
+        """Return the addresses that the node last listened on, or none at its first start."""
         path = self.path / _ADDRESSES
         try:
             found = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
@@ -99,27 +101,27 @@ class DataDir:
         return found
 
     def remember_addresses(self, addresses: dict[str, str]) -> None:
-        """Replace what `addresses` returns, atomically."""
+        """Record the node's addresses atomically."""
         write_atomically(self.path / _ADDRESSES, msgspec.json.encode(addresses) + b"\n")
 
     def quarantine(self, reason: str) -> None:
-        """Keep the node from starting again. One that is restarted until it meets its damage again would never be
-        silent for long enough to be replaced."""
+        """Prevent the node from starting again. A node that is restarted again and again until it hits the corruption
+        would never be down for long enough to be replaced."""
         with suppress(StoreError):
             write_atomically(self.path / _QUARANTINE, reason.encode() + b"\n")
 
     def close(self) -> None:
-        """Let the next process in."""
+        """Release the lock."""
         with suppress(
             OSError
-        ):  # an embedded node's files have the umask of its program, in private directories
+        ):  # an embedded node creates files with its program's umask, inside private directories
             _make_private(self.path)
         os.close(self._lock_fd)
 
 
 def _make_private(path: Path) -> None:
-    """Take all permissions from group and others. The directory itself may be a volume that another user owns: its
-    subdirectories protect the data then."""
+    """Remove all permissions of group and others. The directory itself may be a volume that another user owns, in which
+    case its subdirectories protect the data."""
     ours = [path / name for name in sorted(_OURS - {"lost+found"})]
     for one in (path, *ours, *(path / "log").iterdir(), *(path / "engine").iterdir()):
         with suppress(FileNotFoundError):
@@ -138,7 +140,7 @@ def _must_not_be_quarantined(path: Path) -> None:
 
 
 def must_not_be_foreign(path: Path) -> None:
-    """`StoreError` when the directory holds files and no node's data: a mistyped path must not be filled with ours."""
+    """Raise `StoreError` if the directory holds files but no node's data, as after a mistyped path."""
     try:
         names = set(os.listdir(path))
     except FileNotFoundError:

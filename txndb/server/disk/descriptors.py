@@ -1,7 +1,7 @@
-"""A node's file descriptors: how many it may have, and what they are for.
+"""The budget of a node's file descriptors.
 
-Whoever finds none left fails, and for a write of the log or of the engine that is the node's end (rule P1). So
-everything a client can open is bounded, and SQL connections get what the rest leaves of the process's limit.
+Running out of descriptors during a write of the log or the engine is fatal (rule P1). So everything that a client can
+open is limited, and SQL connections get what remains of the process's limit.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ _LOG: Final = 64
 _PROCESS: Final = 64
 """The interpreter, event loop, gRPC and listeners: about 30."""
 _PEERS: Final = 64
-"""Two connections of frames and one for calls to each member, for some twenty of them."""
+"""Each peer needs two connections for frames and one for calls; this is enough for about twenty peers."""
 _SPLICED: Final = 3
-"""Descriptors of a connection that is handed on to gRPC: the caller's, and both ends of the one within."""
+"""A connection that is spliced to gRPC needs the caller's socket and both ends of the internal connection."""
 
 RESERVED: Final = (
     _ENGINE
@@ -44,8 +44,8 @@ RESERVED: Final = (
 
 
 def fit(limits: NodeLimits, event: Callable[[str], None]) -> NodeLimits:
-    """Raise the process's soft limit as far as is needed and allowed; the limits with as many SQL connections as it
-    has room for. `StoreError` when that is none."""
+    """Raise the process's soft limit as far as needed and allowed, and return `limits` with as many SQL connections as
+    fit. Raise `StoreError` if none fits."""
     wanted = RESERVED + CANCELS_MAX + 2 * limits.connections  # as many again may be logging in
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:

@@ -13,9 +13,10 @@ import time
 from typing import Final
 
 BESIDE_BYTES_MAX: Final = 1024**3
-"""So much is kept free at most for the files beside: RocksDB writes no more anew at a time."""
+"""At most this much is reserved for the engine's compactions, because RocksDB rewrites no more at a time."""
 BESIDE_AGE_S_MAX: Final = 0.25
-"""How long their size is remembered: every flush of the log asks for room, and they may be thousands."""
+"""The size of the engine's files is cached this long: every log flush checks free space, and there may be thousands of
+files."""
 
 
 class OsFile:
@@ -26,7 +27,7 @@ class OsFile:
 
     def pwrite(self, data: bytes, offset: int) -> None:
         written = os.pwrite(self._fd, data, offset)
-        while written < len(data):  # a full disk takes what fits, and says so only to who goes on
+        while written < len(data):  # A full disk accepts a partial write and fails only the next one.
             more = os.pwrite(self._fd, data[written:], offset + written)
             if not more:
                 raise OSError(errno.EIO, f"short write: {written} of {len(data)} bytes")
@@ -56,8 +57,8 @@ class OsFile:
 class OsDisk:
     """The directory `path`, which is created (durably) when missing.
 
-    `beside`: a directory of the same file system, whose owner now and then writes its files anew before it deletes the
-    old ones; what that takes is not counted as free.
+    `reserve_for` is a directory on the same file system whose owner rewrites its files before it deletes the old ones.
+    The space that this takes is not counted as free.
     """
 
     def __init__(self, path: str, beside: str = "") -> None:

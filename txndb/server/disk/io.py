@@ -1,8 +1,7 @@
 """`IoExecutor`: one worker thread that runs blocking calls in order, off the event loop.
 
-One thread and one queue instead of `concurrent.futures`: a flush costs a queue put, a future and one wake-up of the
-loop,
-and completions that gather while the loop is busy share a wake-up.
+It uses one thread and one queue instead of `concurrent.futures`. A flush costs a queue put, a future and one wake-up of
+the loop, and completions that accumulate while the loop is busy share a wake-up.
 
 Invariants:
 1. Calls run in the order of `run`, one at a time.
@@ -50,7 +49,7 @@ class ThreadIo:
         return future
 
     async def close(self) -> None:
-        """Run what was accepted, then end the thread."""
+        """Finish the queued calls, then stop the thread."""
         if self._closed:
             return
         last = self.run(lambda: None)
@@ -67,8 +66,8 @@ class ThreadIo:
                 result, error = call(), None
             except BaseException as e:  # noqa: BLE001 - it is raised again where the call was awaited
                 result, error = None, e
-            # Append, then look: with another completion before it in the queue a drain is scheduled or running, and
-            # that drain looks again after it removed the other one.
+            # Append first, then check the length. If another completion is ahead in the queue, a drain is scheduled or
+            # running, and it checks the queue again after it has removed that completion.
             done.append((future, result, error))
             if len(done) == 1:
                 self._wake()
@@ -77,12 +76,13 @@ class ThreadIo:
         try:
             self._loop.call_soon_threadsafe(self._drain)
         except RuntimeError:
-            self._done.clear()  # the loop is closed: nobody waits any more
+            self._done.clear()  # The loop is closed, so no waiter is left.
 
     def _drain(self) -> None:
         done = self._done
         while done:
-            # Removed only after it is delivered: while it stays, the worker relies on this loop to look again.
+            # Remove a completion only after delivery: while it is queued, the worker relies on this loop to check the
+            # queue again.
             future, result, error = done[0]
             if not future.done():
                 if error is None:
@@ -99,7 +99,7 @@ class InlineIo:
         self._loop = asyncio.get_running_loop()
 
     def run(self, call: Callable[[], T]) -> asyncio.Future[T]:
-        """Run a call now; await the result, in the next turn."""
+        """Run a call now. Its result arrives in the next turn of the loop."""
         future: asyncio.Future[T] = self._loop.create_future()
         try:
             result = call()
@@ -110,7 +110,7 @@ class InlineIo:
         return future
 
     async def close(self) -> None:
-        """Nothing is left to end."""
+        """Do nothing, because there is no worker."""
 
 
 def _succeed(future: asyncio.Future[T], result: T) -> None:

@@ -1,4 +1,4 @@
-"""Where backups lie: a directory, or a bucket of an S3-compatible store. All calls run in threads.
+"""Backup locations: a directory, or a bucket of an S3-compatible store. All calls run in threads.
 
 The store's address and credentials come from the node's environment, never from a statement: statements are shown to
 other sessions and logged.
@@ -31,7 +31,7 @@ def _sync(directory: Path) -> None:
 
 
 class _Directory:
-    """Only its owner may read what is made here."""
+    """A backup location in the file system. Only the owner may read the files and directories that it creates."""
 
     errors: tuple[type[Exception], ...] = (OSError,)
 
@@ -95,7 +95,7 @@ class _Bucket:
 
 
 class RealLocation:
-    """A `Location`."""
+    """The real `Location`, which runs file operations in threads and turns their errors into SQL errors."""
 
     def __init__(self, address: str, files: _Directory | _Bucket) -> None:
         self.address = address
@@ -117,7 +117,7 @@ class RealLocation:
         try:
             return await self.aside(work)
         except self._files.errors as error:
-            if isinstance(error, FileNotFoundError):  # S3 words this as a whole HTTP response.
+            if isinstance(error, FileNotFoundError):  # The message from S3 would be a whole HTTP response.
                 code, reason = "58P01", os.strerror(errno.ENOENT)
             else:
                 code = "53100" if getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT) else "58030"
@@ -126,7 +126,7 @@ class RealLocation:
 
 
 def open_location(address: str) -> RealLocation:
-    """/a/directory, file:///a/directory or s3://bucket/prefix."""
+    """Open /a/directory, file:///a/directory or s3://bucket/prefix."""
     if (found := re.fullmatch(r"s3://([A-Za-z0-9][A-Za-z0-9._-]*)(/[^?]*)?", address)) is not None:
         return RealLocation(address.rstrip("/"), _Bucket(found[1], (found[2] or "").strip("/")))
     path = Path(os.path.normpath(unquote(address[7:]) if address.startswith("file://") else address))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 FREE_BYTES: Final = 1 << 40
-"""What an in-memory disk says is left: its bound is the process's memory."""
+"""The free space that an in-memory disk reports. Its real limit is the process's memory."""
 
 
 class MemoryFile:

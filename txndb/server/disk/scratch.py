@@ -1,7 +1,7 @@
-"""Temporary files of a node: what its statements cannot keep in memory.
+"""Temporary files, to which statements spill what does not fit in memory.
 
-They lie in the data directory, or in the system's temporary directory for a node in memory, and have no name there: the
-kernel frees them with the process, however it ends. They leave alone what the log needs of a full disk.
+They are in the data directory, or in the system's temporary directory for an in-memory node. They are unlinked, so the
+kernel frees them however the process ends. They never use the disk space that the log needs.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from txndb.errors import DiskFullError
 from txndb.limits import LOG_ROOM_BYTES_MIN
 
 ROOM_BYTES_MIN: Final = 4 * LOG_ROOM_BYTES_MIN
-"""Temporary files do not grow while less than this is free: the node would have to give its leases away."""
+"""Temporary files do not grow while less than this is free, or the node would have to transfer its leases."""
 
 
 class FileScratch:
-    """One file; reads and writes go through a worker."""
+    """A temporary file, which is read and written in a worker thread."""
 
     def __init__(self, directory: str | None, io: IoExecutor) -> None:
         with tempfile.TemporaryFile(dir=directory) as file:
@@ -28,7 +28,7 @@ class FileScratch:
         self._end = 0
 
     async def write(self, data: bytes) -> int:
-        """Append; the offset where it begins."""
+        """Append data and return its offset."""
         at = self._end
         self._end += len(data)
         await self._io.run(lambda: self._write(at, data))
@@ -47,9 +47,8 @@ class FileScratch:
             raise DiskFullError(f"cannot write a temporary file: {error.strerror}") from None
 
     async def read(self, offset: int, size: int) -> bytes:
-        """What was written there."""
         return await self._io.run(lambda: os.pread(self._fd, size, offset))
 
     def close(self) -> None:
-        """Give the room back."""
+        """Close the file, which frees its space."""
         os.close(self._fd)

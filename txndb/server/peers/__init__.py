@@ -1,1 +1,1 @@
-"""Connections between members: frames for what is frequent, gRPC for what is called."""
+"""Connections between nodes: framed messages for the hot path, and gRPC for calls and snapshots."""

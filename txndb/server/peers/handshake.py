@@ -1,12 +1,11 @@
-"""The handshake between members: bytes <-> values, no sockets.
+"""Encodes and decodes the handshake between nodes, without I/O.
 
-A connection opens with `MAGIC`, then one packet with a `Hello`; the listener answers one packet with a `Welcome`,
-which accepts or says why not. After that the dialling side sends packets and the listener only reads: each pair of
-members has one connection for each direction, so nobody has to settle which of two simultaneous ones survives.
+A connection opens with `MAGIC` and one packet with a `Hello`. The listener replies with one packet with a `Welcome`,
+which accepts or gives a reason for refusing. After that the dialling side sends packets and the listener only reads.
+Each pair of nodes has one connection per direction, so simultaneous connections need no tie-break. Packets are defined
+in `txndb.cluster.wire.packets`.
 
-What a packet is stands in `txndb.cluster.wire.packets`.
-
-Invariant: a peer's bytes raise `ProtocolError`, never anything else.
+Invariant: invalid input raises `ProtocolError`, never anything else.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ HANDSHAKE_BYTES_MAX: Final = 4096
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The dialling member: who it is, and whom it expects to find."""
+    """The dialling node's identity, and the node that it expects to reach."""
 
     version: int
     cluster_id: bytes
@@ -57,7 +56,7 @@ def encode_welcome(welcome: Welcome) -> bytes:
 
 
 def decode_hello(frame: bytes) -> Hello:
-    """The hello in a frame; `ProtocolError` when it is none."""
+    """Decode a `Hello`, or raise `ProtocolError`."""
     try:
         return _HELLO.decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError) as e:
@@ -65,7 +64,7 @@ def decode_hello(frame: bytes) -> Hello:
 
 
 def decode_welcome(frame: bytes) -> Welcome:
-    """The welcome in a frame; `ProtocolError` when it is none."""
+    """Decode a `Welcome`, or raise `ProtocolError`."""
     try:
         return _WELCOME.decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError) as e:

@@ -1,20 +1,17 @@
-"""Connections to the other members: one outgoing connection for each, kept up, and the incoming ones.
+"""Peer connections: one persistent outgoing connection to each other node, and the incoming ones.
 
-Outgoing, per member: connect, handshake, send; when it is lost, dial again after a back-off of 50 ms doubling to 1
-s, at once when
-that member has just dialled us. Frames queued in one turn of the loop leave in one write.
+A lost outgoing connection is dialled again after a back-off that doubles from 50 ms to 1 s, or at once when that peer
+has just dialled this node. Frames that are queued in one turn of the loop are sent in one write.
 
 Invariants:
-1. `Peer.send` never blocks and keeps at most `PEER_QUEUE_BYTES_MAX` bytes: a frame that does not fit, or for a member
-   that is not connected, is dropped and counted.
-2. Up and down are reported in alternation, up first; up only after the listener proved to be the expected member of
-the
-   same cluster. Frames of one connection arrive in order, none twice; those under way when it is lost may be lost.
-3. Of two incoming connections of one member the one of the older incarnation is refused or closed.
+1. `Peer.send` never blocks and queues at most `PEER_QUEUE_BYTES_MAX` bytes. A frame that does not fit, or whose peer is
+   not connected, is dropped and counted.
+2. Up and down are reported alternately, up first, and only after the listener proved to be the expected node of the
+   same cluster. Frames of one connection arrive in order and at most once; those in flight when it is lost may be lost.
+3. If a node has two incoming connections, that of the older incarnation is refused or closed.
 
-It knows nothing of what the frames mean. A paused or
-unplugged peer is found by the kernel (keep-alive, TCP_USER_TIMEOUT), a slow one by Raft. Driven by
-`txndb.server.peers.transport`.
+This module does not interpret frames. The kernel detects a paused or unplugged peer (keep-alive, TCP_USER_TIMEOUT), and
+Raft a slow one. `txndb.server.peers.transport` drives it.
 """
 
 from __future__ import annotations
@@ -55,15 +52,15 @@ DEAD_PEER_MS: Final = 3000
 """After this long without an acknowledgement the kernel gives a connection up."""
 ASK_EVERY_S: Final = 0.1
 UNACKNOWLEDGED_MS: Final = 300
-"""A machine that has acknowledged nothing for so long, though something was sent, is not reachable."""
+"""A machine that leaves sent data unacknowledged for this long counts as unreachable."""
 _TCP_INFO: Final = struct.Struct("=24xI28xI")
-"""Of Linux's `struct tcp_info`: segments not acknowledged, and milliseconds since the last acknowledgement."""
+"""Two fields of Linux's `struct tcp_info`: unacknowledged segments, and milliseconds since the last acknowledgement."""
 _STARTING: Final = "this node is starting and not a member yet"
-"""The one refusal that ends by itself: it is in nobody's log."""
+"""This refusal is transient, so neither side logs it."""
 
 
 class FrameReceiver(Protocol):
-    """Where frames go (the brain's `Receiver`, of which this is the part used here)."""
+    """The part of the core's `Receiver` that takes frames and peer events."""
 
     def on_message(self, sender: NodeId, payload: bytes) -> None: ...
     def on_peer_up(self, peer: NodeId) -> None: ...
@@ -71,7 +68,7 @@ class FrameReceiver(Protocol):
 
 
 class Local:
-    """Who this node is, once it is a member, and where its frames and log lines go."""
+    """This node's identity in the cluster, and the destinations of its frames and log lines."""
 
     def __init__(
         self,
@@ -91,7 +88,7 @@ class Local:
 
 
 def tune_socket(transport: asyncio.Transport) -> None:
-    """No Nagle delay, and let the kernel find dead peers: that costs no wake-up of ours."""
+    """Disable Nagle's algorithm, and let the kernel detect dead peers, which does not wake the event loop."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
         return
@@ -109,7 +106,7 @@ def tune_socket(transport: asyncio.Transport) -> None:
 
 
 def acknowledges(transport: asyncio.Transport) -> bool:
-    """Whether the machine at the other end takes what is sent; False where the kernel does not tell."""
+    """Return whether the peer's machine acknowledges sent data; False if the kernel does not report that."""
     option = getattr(socket, "TCP_INFO", None)
     if option is None:
         return False
@@ -122,7 +119,7 @@ def acknowledges(transport: asyncio.Transport) -> bool:
 
 
 class _Outgoing(asyncio.Protocol):
-    """One connection to a member, from the dial to its loss."""
+    """One outgoing connection to a peer, from dialling until it is lost."""
 
     def __init__(self, hello: Hello, tunnel: Tunnel | None = None) -> None:
         self._tunnel = tunnel
@@ -142,7 +139,7 @@ class _Outgoing(asyncio.Protocol):
         transport.set_write_buffer_limits(high=WRITE_HIGH_WATER_BYTES)
         if self._tunnel is not None:
             layer = TlsLayer(transport, self._tunnel, lambda why: self._fail(ProtocolError(f"TLS: {why}")))
-            layer.data_received(b"")  # who dials speaks first
+            layer.data_received(b"")  # Start the handshake: the TLS client sends first.
             self.transport = transport = layer
         transport.write(encode_hello(self.hello))
 
@@ -178,7 +175,7 @@ class _Outgoing(asyncio.Protocol):
 
 
 class Peer:
-    """The way to one member."""
+    """The send queue and the outgoing connection to one peer, which is dialled again whenever it is lost."""
 
     def __init__(self, local: Local, node: NodeId, address: str) -> None:
         self.node = node
@@ -216,9 +213,10 @@ class Peer:
             self._loop.call_soon(self._flush)
 
     def reachable_us(self) -> int:
-        """For how long this connection has stood, if the member's machine acknowledges what is sent; else 0.
+        """Return the age of the connection if the peer's machine acknowledges sent data, or else 0.
 
-        Called again and again while a member is silent: each time but the first there was something to acknowledge."""
+        This is called repeatedly while a peer is silent. It sends probes, so each call but the first has data to check.
+        """
         connection = self._connection
         if connection is None or connection.transport is None or connection.transport.is_closing():
             return 0
@@ -231,7 +229,7 @@ class Peer:
         return max(1, round((now_s - connection.since_s) * 1e6))  # the loop's clock counts milliseconds
 
     def set_address(self, address: str) -> None:
-        """The member moved: drop the old connection and dial the new address."""
+        """Drop the old connection and dial the peer's new address."""
         if address != self.address:
             self.address = address
             if self._connection is not None and self._connection.transport is not None:
@@ -239,7 +237,7 @@ class Peer:
             self.kick()
 
     def kick(self) -> None:
-        """Dial now instead of waiting for the back-off: the member showed a sign of life."""
+        """Dial now instead of waiting for the back-off, because the peer is known to be alive."""
         if self._connection is None:
             self._kick.set()
 
@@ -249,14 +247,14 @@ class Peer:
         self._task.cancel()
 
     async def close(self) -> None:
-        """The same; returns when it is over."""
+        """Hang up and wait until the connection's task has ended."""
         self.hang_up()
         await asyncio.gather(self._task, return_exceptions=True)
 
     def _flush(self) -> None:
         self._flush_scheduled = False
         connection = self._connection
-        # A transport closes before its protocol hears of the loss, and refuses writes from then on.
+        # A transport closes before its protocol is notified, and refuses writes from then on.
         if connection is None or connection.transport is None or connection.transport.is_closing():
             self._drop_queue()
             return
@@ -272,7 +270,7 @@ class Peer:
         self._flush_in_pieces(connection, queue)
 
     def _flush_in_pieces(self, connection: _Outgoing, queue: list[bytes]) -> None:
-        """Large queues leave as several packets, and stop where the socket's buffer is full."""
+        """Send a large queue as several packets, and stop when the socket's buffer is full."""
         assert connection.transport is not None
         begin, size = 0, 0
         for i, frame in enumerate(queue):
@@ -305,7 +303,7 @@ class Peer:
             try:
                 connection = await self._dial()
             except (OSError, TimeoutError, ProtocolError, UnicodeError) as e:
-                # UnicodeError: what a resolver says of a name that no host can have. The member may yet move.
+                # The resolver raises UnicodeError for an invalid host name. The peer's address may still change.
                 self._complain(str(e) or type(e).__name__)
             else:
                 backoff_s = BACKOFF_MIN_S
@@ -317,7 +315,7 @@ class Peer:
                 backoff_s = min(backoff_s * 2, BACKOFF_MAX_S)
 
     async def _dial(self) -> _Outgoing:
-        """Connect and shake hands; an error says what the other side objects to."""
+        """Connect and perform the handshake. A refusal raises an error with the peer's reason."""
         local = self._local
         hello = Hello(VERSION, local.cluster_id, local.node, local.incarnation, self.node)
         connection = _Outgoing(hello, local.new_tunnel())
@@ -337,7 +335,7 @@ class Peer:
         return connection
 
     async def _stay(self, connection: _Outgoing) -> None:
-        """Report up, wait for the loss, report down."""
+        """Report the peer as up, wait until the connection is lost, and report it as down."""
         local = self._local
         self._last_complaint = ""
         self._connection = connection
@@ -355,14 +353,14 @@ class Peer:
         local.event(f"lost the connection to node {self.node} at {self.address}")
 
     def _complain(self, message: str) -> None:
-        """One log line for each new reason, not one for each attempt."""
+        """Log a connection failure once for each new reason, not for each attempt."""
         if message not in (self._last_complaint, _STARTING):
             self._last_complaint = message
             self._local.event(f"cannot reach node {self.node} at {self.address}: {message}")
 
 
 class Incoming(asyncio.Protocol):
-    """A connection that a member made to us, after its first four bytes were `MAGIC`."""
+    """An incoming peer connection, whose first four bytes were `MAGIC`."""
 
     def __init__(self, registry: IncomingRegistry, transport: asyncio.Transport) -> None:
         self.transport = transport
@@ -437,14 +435,14 @@ class IncomingRegistry:
         self._refusals: deque[tuple[int, str]] = deque(maxlen=UNIDENTIFIED_MAX)
 
     def is_new_refusal(self, node: int, why: str) -> bool:
-        """Whether it is worth a line: members go on dialling whoever had this address before."""
+        """Return whether a refusal is not logged yet. Peers keep dialling the node that had this address before."""
         if (node, why) in self._refusals:
             return False
         self._refusals.append((node, why))
         return True
 
     def refusal(self, hello: Hello) -> str:
-        """Why a hello is not acceptable; empty when it is."""
+        """Return why a hello is refused, or "" if it is acceptable."""
         local = self.local
         if hello.version != VERSION:
             return f"peer protocol version {hello.version} is not spoken here, {VERSION} is"
@@ -465,7 +463,7 @@ class IncomingRegistry:
         return ""
 
     def greet(self, connection: Incoming) -> None:
-        """A connection that has yet to say whose it is; one too many is closed."""
+        """Register a connection that has not sent its hello yet, or close it if there are too many of those."""
         if len(self._strangers) >= UNIDENTIFIED_MAX:
             connection.transport.abort()
         else:

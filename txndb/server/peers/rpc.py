@@ -50,14 +50,14 @@ if TYPE_CHECKING:
 
 STREAM_IDLE_S: Final = 15.0
 SILENT_CALLS_MAX: Final = 3
-"""After so many calls in a row without an answer a new connection is tried: the old one may lead nowhere."""
+"""After this many consecutive unanswered calls a new connection is opened, because the old one may be dead."""
 _CALL: Final = "/txndb.Node/Call"
 _SNAPSHOT: Final = "/txndb.Node/Snapshot"
 _ACK: Final = b"\x00"
 
 
 class CallReceiver(Protocol):
-    """Who answers calls (the brain's `Receiver`, of which this is the part used here)."""
+    """The part of the core's `Receiver` that answers calls and takes snapshots."""
 
     async def on_call(self, method: str, payload: bytes) -> bytes: ...
     async def on_snapshot(self, sender: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes: ...
@@ -82,7 +82,7 @@ def load_grpc() -> Any:
 
 
 def listen_address() -> str:
-    """A private address for the gRPC server behind the node's port: nothing is left behind by a killed process."""
+    """Return a private address for the gRPC server behind the node's port. A killed process leaves no file behind."""
     if sys.platform == "linux":
         return f"unix-abstract:txndb-{os.getpid()}-{secrets.token_hex(8)}"
     return "127.0.0.1:0"
@@ -105,7 +105,7 @@ class RpcServer:
         self.cluster_id = b""
         self.node = NodeId(0)
         self.early_answers: dict[str, bytes] = {}
-        """What is answered, by method, before there is a receiver."""
+        """The fixed answers, by method, that are given before there is a receiver."""
         self._grpc = load_grpc()
         from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
@@ -123,9 +123,10 @@ class RpcServer:
         return self._grpc.method_handlers_generic_handler("txndb.Node", handlers)
 
     async def start(self, private: Mutual | None = None) -> str | tuple[str, int]:
-        """Listen; returns what asyncio connects to: a socket path (abstract) or (host, port).
+        """Listen, and return the address for asyncio to connect to: an abstract socket path or (host, port).
 
-        Every user of the machine can reach that address: with `private` only who has its keys is heard."""
+        Every user of the machine can reach that address, so with `private` a caller must have its keys.
+        """
         address = listen_address()
         if private is None:
             port = self._server.add_insecure_port(address)
@@ -140,7 +141,7 @@ class RpcServer:
         return f"\0{name}" if kind == "unix-abstract" else ("127.0.0.1", port)
 
     async def set_serving(self, serving: bool) -> None:
-        """What the health service says."""
+        """Set the status that the health service reports."""
         statuses = self._health_pb.HealthCheckResponse
         await self._health.set("", statuses.SERVING if serving else statuses.NOT_SERVING)
 
@@ -156,7 +157,7 @@ class RpcServer:
             if self.receiver is None:
                 raise UnavailableError("this node is starting and not a member yet")
             return encode_answer(await self.receiver.on_call(call.method, call.payload))
-        except DamagedError as e:  # as a status: that, a caller of another version understands too
+        except DamagedError as e:  # A caller of another version also understands a gRPC status.
             await context.abort(self._grpc.StatusCode.DATA_LOSS, e.message)
             return b""
         except TxndbError as e:
@@ -177,7 +178,7 @@ class RpcServer:
         await context.write(reply)
 
     async def _messages(self, context: Any) -> AsyncIterator[bytes]:
-        """The stream's messages, each acknowledged when the next is asked for."""
+        """Yield the stream's messages, acknowledging each when the next is requested."""
         while True:
             try:
                 async with asyncio.timeout(STREAM_IDLE_S):
@@ -193,9 +194,9 @@ class RpcServer:
 
 
 class _Channel:
-    """A connection to an address, and who uses it.
+    """A gRPC channel with a count of the calls that use it.
 
-    Closing it cancels every call on it. So one that is to be replaced is closed by the last that uses it.
+    Closing a channel cancels every call on it, so a replaced channel is closed by its last call.
     """
 
     def __init__(self, channel: Any) -> None:
@@ -205,7 +206,7 @@ class _Channel:
 
 
 class RpcClient:
-    """Calls to other nodes, by address; one channel for each."""
+    """Makes calls to other nodes, with one channel per address."""
 
     def __init__(self, certificates: Callable[[], Certificates] | None = None) -> None:
         self._certificates = certificates
@@ -214,7 +215,7 @@ class RpcClient:
         self._replaced: dict[_Channel, None] = {}
 
     async def call(self, address: str, method: str, payload: bytes, timeout_us: int) -> bytes:
-        """Unary call; raises the callee's error, or `UnavailableError`."""
+        """Make a unary call. Raise the callee's error, or `UnavailableError`."""
         async with self._channel(address) as channel:
             stub = channel.grpc.unary_unary(_CALL)
             answer = await stub(encode_call(method, payload), timeout=timeout_us / 1e6)
@@ -250,7 +251,7 @@ class RpcClient:
             await channel.grpc.close()
 
     async def _exchange(self, call: Any, message: bytes | None) -> bytes:
-        """Send a message (if any), wait for what the receiver says next."""
+        """Send a message (if any) and wait for the receiver's reply."""
         async with asyncio.timeout(STREAM_IDLE_S):
             if message is not None:
                 await call.write(message)
@@ -261,7 +262,7 @@ class RpcClient:
 
     @asynccontextmanager
     async def _channel(self, address: str) -> AsyncIterator[_Channel]:
-        """The channel to an address, for one call: grpc's errors come out as ours."""
+        """Lend the channel to an address for one call, and translate grpc's errors."""
         channel = self._channels.get(address)
         if channel is None:
             channel = _Channel(self._dial(address))
@@ -273,7 +274,7 @@ class RpcClient:
         except self._grpc.aio.AioRpcError as e:
             raise self._failure(address, channel, e) from None
         except asyncio.CancelledError:
-            # grpc says it also of a call whose channel was closed; only who was cancelled itself may end by it.
+            # grpc also raises this for a call whose channel was closed. Propagate it only if this task was cancelled.
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise
@@ -314,7 +315,7 @@ class RpcClient:
         return UnavailableError(f"no node answers at {address}{how}", detail=detail)
 
     def _replace(self, address: str, channel: _Channel) -> None:
-        """The next call gets a new channel; the calls that use the old one go on."""
+        """Give later calls a new channel, and let running calls finish on the old one."""
         if self._channels.get(address) is channel:
             del self._channels[address]
             self._replaced[channel] = None

@@ -1,12 +1,12 @@
 """The real `Transport`: one listening address for a node's frames and its gRPC services.
 
-The first four bytes of a connection tell what it is: `TXNF` opens a peer connection (`txndb.server.peers.links`),
+The first four bytes of a connection identify its kind: `TXNF` opens a peer connection (`txndb.server.peers.links`),
 `PRI ` is the preface of HTTP/2 (RFC 9113, §3.4), and such a connection is spliced to the gRPC server, which listens
 on a private address. So an operator names, opens and publishes one address, and a member is known by one address
 everywhere. Only calls and snapshots pay for the splice, never the frames of the hot path.
 
 Invariants:
-1. At most `UNIDENTIFIED_MAX` connections have not said yet what they are, each for at most `IDENTIFY_TIMEOUT_S`.
+1. At most `UNIDENTIFIED_MAX` connections are not identified yet, each for at most `IDENTIFY_TIMEOUT_S`.
 2. A splice reads from one side no faster than the other side takes it.
 3. At most `RPC_CONNECTIONS_MAX` connections are spliced; one more ends the one whose caller has been silent longest.
 4. Before `start` no frame and no call is accepted; calls by address work from the beginning.
@@ -109,7 +109,7 @@ def _no_node(tunnel: Tunnel) -> str:
 
 
 class _Unidentified(asyncio.Protocol):
-    """A fresh connection until its first four bytes are there."""
+    """A new connection whose first four bytes have not arrived yet."""
 
     def __init__(self, owner: ServerTransport) -> None:
         self._owner = owner
@@ -165,7 +165,7 @@ class _Unidentified(asyncio.Protocol):
 
 
 class ServerTransport:
-    """Frames between members and calls by address, over real sockets."""
+    """The transport of peer frames and of calls by address, over real sockets."""
 
     def __init__(
         self, event: Callable[[str], None], certificates: Callable[[], Certificates] | None = None
@@ -203,7 +203,7 @@ class ServerTransport:
         return int(self._listener.sockets[0].getsockname()[1])
 
     def answer_until_started(self, method: str, answer: bytes) -> None:
-        """Give calls of a method this answer for as long as the node is no member."""
+        """Give calls of a method this answer until the node is a member of a cluster."""
         assert self._rpc_server is not None
         self._rpc_server.early_answers[method] = answer
 
@@ -220,10 +220,10 @@ class ServerTransport:
             self._connect(peer, address)
 
     def set_address(self, node: NodeId, address: str) -> None:
-        """Tell where a member listens; a connection to it is kept from now on.
+        """Record a peer's address, and maintain a connection to it from now on.
 
-        What is no address is left out and said: it may stand in a member's row since an older version took it, and
-        one member that cannot be reached must not keep the others from starting.
+        An invalid address is logged and ignored. An older version may have stored it in the node's row, and one
+        unreachable node must not prevent the others from starting.
         """
         try:
             parse_address(address)
@@ -234,13 +234,13 @@ class ServerTransport:
         self._connect(node, address)
 
     def forget(self, node: NodeId) -> None:
-        """A member is gone for good: it is not dialled any more."""
+        """Stop dialling a node that has left the cluster permanently."""
         self._addresses.pop(node, None)
         if (peer := self.peers.pop(node, None)) is not None:
             peer.hang_up()
 
     def reachable_us(self, node: NodeId) -> int:
-        """For how long a member has been reachable, whether its process has time to answer or not."""
+        """Return for how long a peer has been reachable, even if its process is too busy to answer."""
         peer = self.peers.get(node)
         return peer.reachable_us() if peer is not None else 0
 
@@ -251,7 +251,7 @@ class ServerTransport:
             peer.send(payload)
 
     async def call(self, address: str, method: str, payload: bytes, timeout_us: int) -> bytes:
-        """Unary call to whoever listens at `address`."""
+        """Make a unary call to the node at `address`."""
         return await self._rpc_client.call(address, method, payload, timeout_us)
 
     async def send_snapshot(self, to: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
@@ -263,12 +263,12 @@ class ServerTransport:
         return await self._rpc_client.send_snapshot(address, head, chunks)
 
     async def set_serving(self, serving: bool) -> None:
-        """What the gRPC health service answers."""
+        """Set the status that the gRPC health service reports."""
         if self._rpc_server is not None:
             await self._rpc_server.set_serving(serving)
 
     def metrics(self) -> dict[str, float]:
-        """Counters for /metrics."""
+        """Return the transport's metrics."""
         peers = self.peers.values()
         return {
             "txndb_peers_connected": float(sum(peer.is_up for peer in peers)),
@@ -277,7 +277,7 @@ class ServerTransport:
         }
 
     async def close(self) -> None:
-        """Hang up everything and stop listening."""
+        """Close all connections and stop listening."""
         if self._listener is not None:
             self._listener.close()
         for transport in list(self.unidentified.values()):
@@ -302,7 +302,8 @@ class ServerTransport:
             await self._listener.wait_closed()
 
     def refuse(self, transport: asyncio.Transport, why: str) -> None:
-        """Hang up on a caller. A node that is set up wrongly calls several times a second, so it is said seldom."""
+        """Close a connection that failed TLS. The log is rate-limited: a misconfigured node dials several times a
+        second."""
         line = f"audit: TLS failed port=rpc host={host_of(transport)} reason={quoted(why)}"
         if self._seldom.is_due(line):
             self.event(line)
@@ -312,7 +313,7 @@ class ServerTransport:
         return Tunnel(self.certificates().peers.dialling, NODE_NAME) if self.certificates else None
 
     def splice(self, transport: asyncio.Transport, seen: bytes) -> None:
-        """Join a connection that speaks HTTP/2 to the gRPC server (invariants 2 and 3)."""
+        """Splice an HTTP/2 connection to the gRPC server (invariants 2 and 3)."""
         self._callers = [caller for caller in self._callers if caller.other is not None]  # the rest hung up
         if len(self._callers) >= RPC_CONNECTIONS_MAX:
             silent = min(self._callers, key=lambda caller: caller.heard_s)
@@ -334,7 +335,7 @@ class ServerTransport:
         loop = asyncio.get_running_loop()
         try:
             if isinstance(self._rpc_address, str):
-                # Connected by hand: uvloop takes no abstract name, which begins with a zero byte.
+                # The socket is connected here because uvloop rejects abstract names, which begin with a zero byte.
                 sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
                 sock.setblocking(False)
                 await loop.sock_connect(sock, self._rpc_address)

@@ -1,1 +1,1 @@
-"""The PostgreSQL front door: sockets and wire protocol outside, sessions inside."""
+"""The pgwire server, which connects client sockets to SQL sessions."""

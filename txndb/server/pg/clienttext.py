@@ -1,8 +1,8 @@
-"""The conversation of a client whose `client_encoding` is not UTF-8.
+"""Transcoding for clients whose `client_encoding` is not UTF-8.
 
-Everything here speaks UTF-8. For such a client the strings of its messages are converted as they arrive, text values as
-they are encoded and decoded (`Shapes`), and other texts of answers before they leave. COPY data is not touched: the
-session converts it itself.
+The server works in UTF-8. For such a client, the strings in its messages are converted on arrival, text values when
+they are encoded and decoded (`CodecCache`), and other text in responses before it is sent. The session converts COPY
+data itself.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _STRINGS_IN: Final = {
     ord("E"): 1,
     ord("f"): 1,
 }
-"""How many strings a client's message begins with."""
+"""The number of strings at the start of each type of frontend message."""
 
 
 def converted(client_encoding: str) -> Encoding | None:
-    """The encoding to convert from and to; None for a client that speaks UTF-8."""
+    """Return the encoding to convert from and to, or None if the client uses UTF-8."""
     found = find_encoding(client_encoding)
     return None if found is None or found is UTF8 or not found.codec else found
 
@@ -41,17 +41,17 @@ def is_text(type_oid: int, wire_format: int) -> bool:
 
 
 def encoder_for(encoding: Encoding, utf8: Encoder) -> Encoder:
-    """An encoder of text values; 22P05 for what the client's encoding lacks."""
+    """Wrap an encoder of text values. It raises 22P05 for a character that the client's encoding lacks."""
     return lambda value: encode(utf8(value).decode(), encoding)
 
 
 def decoder_for(encoding: Encoding, utf8: Decoder) -> Decoder:
-    """A decoder of text values."""
+    """Wrap a decoder of text values to accept the client's encoding."""
     return lambda raw: utf8(raw.decode(encoding.codec).encode())
 
 
 def strings_in(encoding: Encoding) -> Callable[[int, bytes], bytes]:
-    """What turns a client's message, by its type and body, into one with strings in UTF-8."""
+    """Return a function of a frontend message's type and body that converts its strings to UTF-8."""
 
     def convert(kind: int, body: bytes) -> bytes:
         end = 0
@@ -63,8 +63,8 @@ def strings_in(encoding: Encoding) -> Callable[[int, bytes], bytes]:
 
 
 def answers_out(data: bytes, encoding: Encoding) -> bytes:
-    """Answers with the texts of errors, notices, parameters and column names in the client's encoding. What it lacks
-    becomes a question mark, as no error can be told about an error."""
+    """Convert errors, notices, parameters and column names in backend messages to the client's encoding. A character
+    that it lacks becomes a question mark, because sending an error must not fail."""
     out = []
     at = 0
     while at < len(data):

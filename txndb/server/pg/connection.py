@@ -7,11 +7,11 @@ PostgreSQL 15 documentation, chapter 55.2 "Message Flow" (start-up, simple and e
 Invariants:
 1. Messages are answered in order; answers gather in `_out` and leave in one write per ReadyForQuery, Flush,
    COPY turn, OUT_BYTES_FLUSH bytes of rows, or OUT_PIECES_FLUSH answers of a batch without Sync.
-2. Memory is bounded (`stream`): messages wait in a bounded queue, and who does not read stops their statement.
+2. Memory is bounded (`stream`): messages wait in a bounded queue, and a client that does not read stalls its statement.
 3. After an error in an extended batch everything up to the next Sync is skipped (55.2.3) and the session's transaction
    has failed; each Sync and each Query is answered by exactly one ReadyForQuery.
 4. If the commit at Sync fails, the CommandComplete still in `_out` is withdrawn: the client sees the error instead.
-5. However the connection ends, its session is closed (rolled back) and its place is given back.
+5. However the connection ends, its session is closed (rolled back) and its slot is released.
 6. Any exception while a message is answered fails the statement, not the connection. Internal errors are logged.
 
 It does not interpret SQL or values. Driven by asyncio and the session.
@@ -59,9 +59,9 @@ COPY_CHUNK_BYTES: Final = 64 * 1024
 OUT_PIECES_FLUSH: Final = 256
 ROWS_PER_CHUNK: Final = 256
 CHUNK_BYTES: Final = 256 * 1024
-"""Rows are encoded in pieces of about so much at most: a few milliseconds."""
+"""Rows are encoded in chunks of about this size at most, which takes a few milliseconds."""
 MESSAGES_PER_TURN: Final = 8
-"""Messages of one client answered before the node's other work has a turn: a pipeline may be thousands."""
+"""A connection yields to the node's other work after this many messages, because a pipeline may have thousands."""
 
 _INTERNAL_ERROR: Final = "internal error; the node's log has the details"
 
@@ -69,7 +69,7 @@ log = logging.getLogger(__name__)
 
 
 class Server(Protocol):
-    """What a connection needs of the server that accepted it (`listener.PgServer`)."""
+    """The interface that a connection needs from its server (`listener.PgServer`)."""
 
     shapes: Shapes
     new_session: NewSession
@@ -85,7 +85,7 @@ class Server(Protocol):
 
 
 class _Statement:
-    """A prepared statement as the wire knows it."""
+    """The connection's record of a prepared statement."""
 
     __slots__ = ("prepared", "reads_names", "sql")
 
@@ -96,7 +96,7 @@ class _Statement:
 
 
 class PgConnection:
-    """See the module's specification. One per socket; the server is its only owner."""
+    """Answers the messages of one client socket, as the module's docstring specifies. The server is its only owner."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -106,7 +106,7 @@ class PgConnection:
         self._leaving = False
         self._skipping = False
         self._owing = False
-        """Whether the client was not told ReadyForQuery since it asked for something."""
+        """Whether the client has sent a request since the last ReadyForQuery."""
         self._session: WireSession | None = None
         self._statements: dict[str, _Statement] = {}
         self._portals: dict[str, tuple[_Statement, tuple[int, ...]]] = {}
@@ -117,10 +117,10 @@ class PgConnection:
         self.process_id = 0
         self.secret = 0
 
-    # asyncio's side
+    # Calls from asyncio.
 
     def on_open(self, transport: asyncio.Transport) -> None:
-        """The client is there: a task talks to it, unless too many others are there already."""
+        """Start a task for a new client, or refuse it if there are too many connections."""
         if self._server.is_full():
             self.stream.hang_up(error_response(too_many_clients(), "FATAL"))
             self.stream.gone = True  # nothing is read from it
@@ -139,7 +139,7 @@ class PgConnection:
         )
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """The task is over; a fault of ours ends this connection loudly and no other."""
+        """Close the connection after its task ends. An internal error is logged and affects no other connection."""
         if self._startup_timer is not None:
             self._startup_timer.cancel()
         last: TxndbError | None = None
@@ -150,7 +150,7 @@ class PgConnection:
             last = InternalError(_INTERNAL_ERROR)
         self.stream.hang_up(b"" if last is None else error_response(last, "FATAL"))
 
-    # the server's side
+    # Calls from the server.
 
     def cancel_statement(self) -> None:
         """End the running statement with 57014; nothing happens when none runs."""
@@ -158,22 +158,22 @@ class PgConnection:
             self._session.cancel()
 
     def on_lost(self) -> None:
-        """The client is gone: nobody waits for what runs."""
+        """Cancel the running statement, because the client is gone."""
         self.cancel_statement()
 
     def leave_when_idle(self) -> None:
-        """The node drains: end with 57P01 at the next moment outside a transaction."""
+        """End with 57P01 as soon as no transaction is open, because the node is draining."""
         self._leaving = True
         self.stream.wake()
 
     def _leave_now(self) -> None:
-        """pg_terminate_backend: inside a transaction too."""
+        """End the connection even inside a transaction, for pg_terminate_backend."""
         self._terminated = True
         self.leave_when_idle()
 
     def before_wait(self) -> None:
-        """A client that is owed nothing, outside a transaction, is told what has come for it, and, if the node drains,
-        that the conversation ends here."""
+        """Send pending notifications to a client that is idle outside a transaction, and end its connection if the node
+        is draining."""
         session = self._session
         if (self._owing or (session is not None and session.status != "I")) and not self._terminated:
             return
@@ -183,7 +183,7 @@ class PgConnection:
         if self._leaving:
             self._end_with(ShutdownError("terminating connection due to administrator command"))
 
-    # the task
+    # The connection's task.
 
     async def _serve(self, entrance: Handshake) -> None:
         try:
@@ -198,21 +198,21 @@ class PgConnection:
                     await self._session.close()
             except (
                 TxndbError
-            ) as error:  # a rollback that found no quorum: the locks die with the gateway's entry
+            ) as error:  # the rollback found no quorum; its locks expire with the gateway's entry
                 log.warning("connection %d: rollback at its end failed: %s", self.process_id, error)
             finally:
                 if self.process_id:
                     self._server.unregister(self.process_id)
 
     async def _next_while_idle(self, bound: WireBound) -> Any:
-        """The next message of a client that was answered: it may be silent for as long as its settings say."""
+        """Wait for an idle client's next message, and end the connection at the session's idle timeout."""
         try:
             return await self.stream.next_within(bound)
         except SessionTimeoutError as error:
             self._end_with(error)
 
     def _end_with(self, error: TxndbError) -> NoReturn:
-        """The last word to this client."""
+        """Send a FATAL error and end the connection."""
         self._out.append(error_response(error, "FATAL"))
         self.stream.flush()
         raise GoneError
@@ -231,13 +231,14 @@ class PgConnection:
         return sent
 
     def _say(self, error: TxndbError) -> None:
-        """An error of a statement; some end the connection."""
+        """Send a statement's error. A session timeout also ends the connection."""
         if isinstance(error, SessionTimeoutError):
             self._end_with(error)
         self._out.append(error_response(error))
 
     async def _start_up(self, entrance: Handshake) -> bool:
-        """Everything before the first ReadyForQuery. False when the connection was for something else or refused."""
+        """Run the start-up phase up to the first ReadyForQuery. Return False for a cancel request or a refused
+        client."""
         message = await entrance.first_message()
         if isinstance(message, frontend.CancelRequest):
             self._server.cancel(message.process_id, message.secret)
@@ -296,7 +297,7 @@ class PgConnection:
         turn = 0
         while True:
             if stream.gone:
-                raise GoneError  # what else it has sent is not begun, as what ran was ended
+                raise GoneError  # The running statement was cancelled, so queued messages must not run either.
             if queue:
                 turn += 1
                 if turn >= MESSAGES_PER_TURN:
@@ -329,8 +330,8 @@ class PgConnection:
     # extended protocol
 
     async def _extended_error(self, error: TxndbError) -> None:
-        """Any error of an extended batch: the session's transaction fails with it, whoever found it. It leaves at once,
-        for a Flush that asks for it would be skipped."""
+        """Fail the session's transaction after any error in an extended batch, and skip to the next Sync. The error is
+        sent at once, because a later Flush would be skipped."""
         assert self._session is not None
         self._skipping = True
         await self._session.fail(error)
@@ -362,7 +363,7 @@ class PgConnection:
         return None
 
     async def _bind_with_names(self, message: frontend.Bind) -> None:
-        """Labels and other names among the parameters mean what they do now, not what they did at Parse."""
+        """Bind parameters such as enum labels against the current catalog, not that of the time of Parse."""
         assert self._session is not None
         async with self._session.current_names():
             self._bind(message)
@@ -387,7 +388,7 @@ class PgConnection:
         found = self._portals.get(name)
         cursor = self._session.cursor(name) if name else None
         if cursor is not None and (found is None or found[0].prepared.columns is not cursor.columns):
-            self._portals.pop(name, None)  # one that CLOSE has ended
+            self._portals.pop(name, None)  # CLOSE has ended the earlier portal of this name.
             return self._server.shapes.shape(
                 f"CURSOR {name}", cursor.columns, (int(cursor.binary),), self._session
             )
@@ -427,8 +428,8 @@ class PgConnection:
         await self._send(result, shape)
 
     def _must_be_as_described(self, portal: str, result: WireResult) -> None:
-        """Rows of other columns than the client was told cannot be sent. The session looks before it runs a statement;
-        what is left is a cursor that another took the name of."""
+        """Refuse to send rows whose columns differ from those described to the client. The session checks this before
+        it runs a statement, so the remaining case is a cursor whose name another cursor has taken."""
         columns = self._portals[portal][0].prepared.columns
         if result.columns is columns or result.columns == columns:
             return
@@ -486,7 +487,7 @@ class PgConnection:
         self._reported = dict(now)
 
     def _notifications(self) -> None:
-        """What other sessions have sent."""
+        """Send the notifications that are waiting for this session."""
         assert self._session is not None
         inbox = self._session.inbox
         waiting, inbox.waiting = inbox.waiting, []
@@ -537,12 +538,12 @@ class PgConnection:
         finally:
             close = getattr(results, "aclose", None)
             if close is not None:
-                with contextlib.suppress(TxndbError):  # a rollback nobody heard of: it was answered already
+                with contextlib.suppress(TxndbError):  # A failed rollback is ignored: the query has its response.
                     await close()
         self._ready()
 
     async def _simple_error(self, error: TxndbError) -> None:
-        """An error of a Query; it may be one of the answer, which the session knows nothing of."""
+        """Fail the transaction after an error in a Query. The session has not seen an error raised while sending."""
         assert self._session is not None
         await self._session.fail(error)
         self._say(error)
@@ -550,7 +551,7 @@ class PgConnection:
     # results
 
     async def _send(self, result: WireResult, shape: Shape | None) -> None:
-        """The rows and the end of one statement."""
+        """Send the rows and the completion of one statement."""
         assert self._session is not None
         out = self._out
         if self._session.notices:
@@ -577,7 +578,7 @@ class PgConnection:
         self.stream.complete(result.tag)
 
     async def _send_long(self, result: WireResult, shape: Shape) -> None:
-        """An answer that is read while the client takes it."""
+        """Stream a result, reading more rows as the client consumes them."""
         rest = result.rest
         try:
             await self._send_many(result.rows, shape)
@@ -639,7 +640,7 @@ class PgConnection:
             kind = type(message)
             if kind is frontend.CopyData:
                 await copy.write(self._with_more_data(message.data))
-                await asyncio.sleep(0)  # a bulk load must not keep the node from its heartbeats
+                await asyncio.sleep(0)  # A bulk load must not delay the node's heartbeats.
             elif kind is frontend.CopyDone:
                 tag: str = await copy.finish()
                 return tag
@@ -658,7 +659,8 @@ class PgConnection:
                 )
 
     def _with_more_data(self, data: bytes) -> bytes:
-        """The data with what else has arrived: clients send a message a line, and a call each is too dear."""
+        """Append the CopyData that is already queued. Clients send a message per line, and a call for each is too
+        slow."""
         queue = self.stream.queue
         parts = [data]
         size = len(data)
@@ -670,14 +672,14 @@ class PgConnection:
 
     @staticmethod
     async def _give_up(copy: Any, reason: str) -> None:
-        """Tell the session that its COPY failed; it answers with the error, which the caller words itself."""
+        """Abort the session's COPY and discard the resulting error, because the caller raises its own."""
         with contextlib.suppress(TxndbError):
             await copy.abort(reason)
 
-    # what is none of the above
+    # other messages
 
     def _on_stray_copy(self, message: object) -> None:
-        """What a client still sent of a COPY that had already failed: ignored (55.2.6)."""
+        """Ignore COPY messages that arrive after the COPY has failed (55.2.6)."""
 
     async def _on_malformed(self, message: Malformed) -> None:
         if message.fatal:
@@ -688,7 +690,7 @@ class PgConnection:
         raise message.error
 
     async def _answer_alone(self, error: TxndbError) -> None:
-        """An error that no Sync follows: it ends what extended messages without one left open."""
+        """Report an error that no Sync follows. This also ends an extended batch that was left open."""
         assert self._session is not None
         await self._session.fail(error)
         with contextlib.suppress(TxndbError):
@@ -706,7 +708,7 @@ class PgConnection:
 Handler = Callable[[PgConnection, Any], Awaitable[None] | None]
 
 _STRAY: Final = frozenset((frontend.CopyData, frontend.CopyDone, frontend.CopyFail, frontend.Flush))
-"""Messages that nobody answers."""
+"""These messages get no response."""
 _NOT_SKIPPED: Final = frozenset((frontend.Sync, frontend.Terminate))
 _HANDLERS: Final[dict[type, Handler]] = {
     frontend.Parse: PgConnection._on_parse,

@@ -1,4 +1,4 @@
-"""What the PostgreSQL front door needs from a session and from the types: structural interfaces, no code.
+"""The structural interfaces that the pgwire server needs from a session and from the SQL types.
 
 `txndb.sql.session` has the real session; tests bring small ones.
 """
@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from txndb.errors import TxndbError
 
 WireBound = tuple[float, TxndbError]
-"""How many seconds the client may be silent, and the error to end with."""
+"""The seconds for which the client may stay silent, and the error to raise after that."""
 
 
 class WireColumn(Protocol):
@@ -76,7 +76,7 @@ class WirePrepared(Protocol):
 
 
 class WireInbox(Protocol):
-    """What other sessions have sent to this one, as (process id, channel, payload)."""
+    """The notifications that wait for a session, as (process id, channel, payload)."""
 
     waiting: list[Any]
     lost: int
@@ -84,7 +84,7 @@ class WireInbox(Protocol):
 
 
 class WireSession(Protocol):
-    """One connection's session; not concurrent with itself except for `cancel`."""
+    """The SQL session of a connection. Only `cancel` may be called while another call is running."""
 
     process_id: int
 
@@ -123,10 +123,10 @@ Decoder = Callable[[bytes], Any]
 
 
 class TypeIO(Protocol):
-    """Wire forms of values; `wire_format` is 0 text or 1 binary.
+    """Encoders and decoders of values; `wire_format` is 0 for text or 1 for binary.
 
-    Sessions with the same time zone share coders, except for the types that are `bound` to their session because their
-    text is a name in its catalogue; `env` is the session's.
+    Sessions with the same time zone share them, except for types that are `bound` to their session because their text
+    is a name in its catalog. `env` is the session's evaluation context.
     """
 
     def bound(self, type_oid: int) -> bool: ...

@@ -1,13 +1,13 @@
-"""The PostgreSQL front door: sockets and pgwire on one side, the Session API on the other.
+"""The pgwire listener, which accepts clients and gives each a session.
 
-`PgServer` listens and keeps the connections; `connection.PgConnection` is one of them. A cancel request arrives on a
+`PgServer` listens and owns the connections; `connection.PgConnection` is one of them. A cancel request arrives on a
 connection of its own and is matched here by process id and secret (PostgreSQL 15 documentation, 55.2.8).
 
 Invariants:
 1. At most `connections` sessions; one more is refused with 53300 before a session is made. Of those that are not
    logged in yet there are at most as many again, and CANCELS_MAX more for cancel requests.
-2. The `gate` decides who logs in. Without one, loopback peers are trusted, and with `trust_remote` all.
-3. After `drain` nobody new is let in, and each connection ends with 57P01 as soon as it is outside a transaction, at
+2. The `authenticator` checks logins. Without one, loopback peers are trusted, and with `trust_remote` all.
+3. After `drain` no client is admitted, and each connection ends with 57P01 as soon as it is outside a transaction, at
    the latest after the timeout.
 
 Without `certificates` SSLRequest is answered N. Driven by asyncio; made by the node's start-up.
@@ -82,30 +82,29 @@ class PgServer:
 
     @property
     def connection_count(self) -> int:
-        """Sessions open now."""
+        """The number of open sessions."""
         return len(self._connections)
 
     def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Handshake:
         return Handshake(stream, transport, self._gate, self._certificates)
 
     def register(self, connection: PgConnection) -> tuple[int, int] | None:
-        """Admit a connection: its process id and cancel secret, or None when there are too many."""
+        """Admit a connection and return its process id and cancel secret, or None if there are too many."""
         if len(self._connections) >= self.limits.connections:
             return None
         process_id = self._process_ids()
         while (
             process_id in self._connections
-        ):  # numbers come again, and a pool keeps its connections for long
+        ):  # ids wrap around, and pooled connections live long
             process_id = self._process_ids()
         self._connections[process_id] = connection
         return process_id, secrets.randbits(32)
 
     def unregister(self, process_id: int) -> None:
-        """The connection is gone."""
         self._connections.pop(process_id, None)
 
     def is_full(self) -> bool:
-        """Whether so many connections are open, logged in or not, that one more is not even heard."""
+        """Return whether so many connections are open, logged in or not, that another is refused unread."""
         return len(self._tasks) >= 2 * self.limits.connections + CANCELS_MAX
 
     def track(self, task: asyncio.Task[None], connection: PgConnection) -> None:
@@ -114,7 +113,7 @@ class PgServer:
         task.add_done_callback(self._tasks.pop)
 
     def cancel(self, process_id: int, secret: int) -> None:
-        """A CancelRequest: cancels what the named connection runs if the secret is right, and says nothing."""
+        """Handle a CancelRequest: cancel the connection's statement if the secret matches. No response is sent."""
         connection = self._connections.get(process_id)
         if connection is not None:
             given, kept = secret.to_bytes(4, "big"), connection.secret.to_bytes(4, "big")
@@ -122,8 +121,8 @@ class PgServer:
                 connection.cancel_statement()
 
     async def drain(self, timeout: float) -> None:
-        """Stop listening, let transactions end, then end every connection with 57P01. A COMMIT that was sent is still
-        waiting for its outcome then, which only the end of the node ends (rule M7): `close` is for after that."""
+        """Stop listening, let transactions end, then end every connection with 57P01. A COMMIT in flight waits for its
+        outcome until the node stops (rule M7), so call `close` after the node has stopped."""
         self._stop_listening()
         for connection in list(self._tasks.values()):
             connection.leave_when_idle()

@@ -1,4 +1,4 @@
-"""A connection until its client is known: TLS in both of PostgreSQL's ways, then the proof that the rules demand."""
+"""The start of a connection: TLS (by SSLRequest or direct), then the authentication that the rules require."""
 
 from __future__ import annotations
 
@@ -28,12 +28,13 @@ _SASL_FINAL: Final = 12
 
 
 def _other_protocol(tunnel: Tunnel) -> str:
-    """Else a client of another service with the same certificate could be led here."""
+    """Reject direct TLS without PostgreSQL's ALPN, or a client of another service with the same certificate could be
+    redirected here."""
     return "" if tunnel.session.selected_alpn_protocol() == POSTGRESQL else "direct TLS needs ALPN postgresql"
 
 
 class Handshake:
-    """Of one connection."""
+    """The TLS negotiation and authentication of one connection."""
 
     def __init__(
         self,
@@ -55,7 +56,7 @@ class Handshake:
             stream.on_handshake = lambda data: self._encrypt(_other_protocol).data_received(data)
 
     async def first_message(self) -> Any:
-        """The first that is no request for encryption."""
+        """Negotiate encryption, and return the first message that does not request it."""
         stream = self._stream
         asked = set()
         while isinstance(message := await stream.next(), frontend.SSLRequest | frontend.GSSENCRequest):
@@ -63,7 +64,7 @@ class Handshake:
                 return Malformed(ProtocolError("encryption was negotiated already"), True)
             asked.add(message)
             granted = self._certificates is not None and isinstance(message, frontend.SSLRequest)
-            if granted and stream.has_input:  # anybody on the way could have written it
+            if granted and stream.has_input:  # A man in the middle could have injected it.
                 return Malformed(ProtocolError("received unencrypted data after SSL request"), True)
             stream.out.append(b"S" if granted else b"N")
             stream.flush()
@@ -85,7 +86,7 @@ class Handshake:
 
     @asynccontextmanager
     async def logging_in(self, user: str, database: str) -> AsyncIterator[None]:
-        """Entered when the client has proved who it is. What is done inside may still refuse it; the log says so."""
+        """Authenticate the client, then run the block, which may still refuse it. The outcome goes to the audit log."""
         tunnel = self._tunnel
         if self._transport.is_closing() or not (self._host or self._in_process):
             raise GoneError
@@ -118,7 +119,7 @@ class Handshake:
         self._stream.out.append(backend.authentication(code, data))
         self._stream.flush()
         reply = await self._stream.next()
-        if isinstance(reply, frontend.Terminate):  # it has no password, and goes to ask its user
+        if isinstance(reply, frontend.Terminate):  # The client has no password and will prompt its user.
             raise GoneError
         if not isinstance(reply, frontend.Password):
             raise ProtocolError("expected SASL response")

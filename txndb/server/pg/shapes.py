@@ -1,13 +1,13 @@
 """The wire form of results and parameters, made once per statement and reused.
 
 A shape is what depends on a result's columns but not on its rows: the RowDescription and the function that encodes
-rows. A hot statement meets its shape by its SQL text; the entry is checked against the columns at hand (identity first,
-so the check is cheap), so a changed table never meets an old shape.
+rows. Shapes are cached by SQL text. An entry is checked against the current columns (by identity first, which is
+cheap), so a changed table never gets a stale shape.
 
 Invariants:
-1. Both caches are bounded by CACHE_ENTRIES_MAX; when full they start over, which costs a rebuild and nothing else.
+1. Both caches are bounded by CACHE_ENTRIES_MAX; when full they are cleared, which costs a rebuild and nothing else.
 2. A shape is used only for columns equal to those it was made for, the same formats, time zone and client encoding.
-   What is bound to one session is never kept.
+   Encoders and decoders that depend on a session's catalog are never cached.
 3. A value that its type cannot send is an error of its statement (XX000), not the end of its connection.
 """
 
@@ -24,11 +24,11 @@ from txndb.server.pg.contract import Decoder, TypeIO, WireColumn, WireSession
 
 CACHE_ENTRIES_MAX: Final = 1024
 _UNSENDABLE: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
-"""What encoders raise for a value that is none of their type's."""
+"""Encoders raise these for a value that is not of their type."""
 
 
 class Shape:
-    """How rows of certain columns travel."""
+    """The RowDescription and the row encoder for one list of columns and formats."""
 
     __slots__ = ("_encode", "description")
 
@@ -37,7 +37,7 @@ class Shape:
         self._encode = encode
 
     def encode(self, rows: Sequence[Sequence[Any]]) -> bytes:
-        """The DataRow messages of some rows. Raises `InternalError` for a value that is not of its column's type."""
+        """Return the DataRow messages of rows. Raise `InternalError` for a value that is not of its column's type."""
         try:
             return self._encode(rows)
         except _UNSENDABLE as error:
@@ -56,7 +56,7 @@ class _Entry:
 
 
 def spread(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
-    """One format per item: none given = all text, one = for all."""
+    """Return one format code per item. No codes mean all text, and a single code applies to all."""
     if not formats:
         return (0,) * count
     if len(formats) == 1:
@@ -67,7 +67,7 @@ def spread(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
 
 
 class Shapes:
-    """The caches of one server."""
+    """A server's caches of result shapes and parameter decoders."""
 
     __slots__ = ("_decoders", "_entries", "_types")
 
@@ -85,7 +85,7 @@ class Shapes:
     def shape(
         self, sql: str, columns: Sequence[WireColumn], formats: tuple[int, ...], session: WireSession
     ) -> Shape:
-        """The shape of these columns in these formats; `sql` is where it is looked for."""
+        """Return the shape of these columns in these formats. `sql` is the cache key."""
         parameters = session.parameters
         time_zone, client_encoding = parameters["TimeZone"], parameters["client_encoding"]
         entry = self._entries.get(sql)
@@ -125,7 +125,7 @@ class Shapes:
     def parameters(
         self, oids: Sequence[int], formats: tuple[int, ...], raw: list[bytes | None], session: WireSession
     ) -> list[Any]:
-        """The values of a Bind's parameters."""
+        """Decode the parameters of a Bind."""
         if len(raw) != len(oids):
             text = f"bind message supplies {len(raw)} parameters, but prepared statement requires {len(oids)}"
             raise ProtocolError(text)

@@ -1,4 +1,4 @@
-"""The fixed parts of the PostgreSQL conversation: start-up parameters, the greeting, errors and notices as messages."""
+"""Parses start-up parameters, and builds the start-up response, errors and notices."""
 
 from __future__ import annotations
 
@@ -27,16 +27,17 @@ BASE_PARAMETERS: Final = {
     "standard_conforming_strings": "on",
     "TimeZone": "UTC",
 }
-"""What PostgreSQL reports at start-up; the session's own values come on top."""
+"""The parameters that PostgreSQL reports at start-up. The session's own values override them."""
 
 _UNSENT_MS: Final = 300_000
-"""Ends a client whose unread answer lies wholly in the kernel, where the bound `unread` does not see it."""
+"""This timeout drops a client whose unread response fits in the kernel's buffers, where the limit `unread` misses
+it."""
 
 _OPTION: Final = re.compile(r"(?:-c\s*|--)([A-Za-z0-9_.\-]+)=((?:\\.|[^\s\\])*)")
 
 
 def tune_socket(sock: socket.socket | None) -> None:
-    """Answers leave at once, and a client that vanished is noticed; nothing for what is no network socket."""
+    """Disable Nagle's algorithm and enable detection of dead clients. Sockets other than TCP are left alone."""
     if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -46,12 +47,11 @@ def tune_socket(sock: socket.socket | None) -> None:
 
 
 def too_many_clients() -> TxndbError:
-    """One connection more than the node serves."""
     return sql_error("53300", "sorry, too many clients already")
 
 
 def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], list[str]]:
-    """A start-up packet's database, its settings for the session, and the protocol options nobody here knows."""
+    """Return a start-up packet's database, its session settings, and its unrecognized protocol options."""
     settings: dict[str, str] = {}
     unknown: list[str] = []
     for name, value in parameters.items():
@@ -66,7 +66,7 @@ def session_options(parameters: dict[str, str]) -> tuple[str, dict[str, str], li
 
 
 def greeting(user: str, reported: dict[str, str], process_id: int, secret: int) -> bytes:
-    """Everything between the last authentication step and the first ReadyForQuery."""
+    """Build the messages between the last authentication step and the first ReadyForQuery."""
     values = {**BASE_PARAMETERS, "session_authorization": user, **reported}
     parts = [backend.AUTHENTICATION_OK]
     parts += [backend.parameter_status(name, value) for name, value in values.items()]
@@ -75,11 +75,11 @@ def greeting(user: str, reported: dict[str, str], process_id: int, secret: int) 
 
 
 _PREPARE_AGAIN: Final = "RevalidateCachedQuery"
-"""The routine by whose name drivers know that they have to prepare a statement again."""
+"""Drivers recognize by this routine name that they must prepare a statement again."""
 
 
 def error_response(error: TxndbError, severity: str = "ERROR") -> bytes:
-    """ErrorResponse with every field the error has."""
+    """Build an ErrorResponse with every field that the error has."""
     return backend.response(
         b"E",
         (
@@ -102,7 +102,6 @@ def error_response(error: TxndbError, severity: str = "ERROR") -> bytes:
 
 
 def notice_response(notice: WireNotice) -> bytes:
-    """NoticeResponse."""
     return backend.response(
         b"N",
         (

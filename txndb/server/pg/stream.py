@@ -2,7 +2,7 @@
 
 Invariants:
 1. Reading pauses while QUEUE_BYTES_MAX bytes of messages wait.
-2. Whoever writes waits at the transport's high-water mark (`drain`), for at most `unread_us`: a client that leaves its
+2. A writer waits at the transport's high-water mark (`drain`), for at most `unread_us`: a client that leaves its
    answer unread for that long is disconnected.
 3. After the connection is lost every wait ends with `GoneError`.
 4. A client whose machine vanished counts as lost (`txndb.silence`), also while reading pauses.
@@ -33,36 +33,36 @@ log = logging.getLogger(__name__)
 
 
 class GoneError(Exception):
-    """The client's connection is lost or the conversation is over; nothing more can be said."""
+    """The client's connection is lost or closed, and nothing more can be sent."""
 
 
 class Reader(Protocol):
-    """Who talks to the client."""
+    """The consumer of a stream's messages and events."""
 
     process_id: int
 
     def on_open(self, transport: asyncio.Transport) -> None:
-        """The client is there."""
+        """Called when the client has connected."""
 
     def on_lost(self) -> None:
-        """It is gone."""
+        """Called when the connection is lost."""
 
     def before_wait(self) -> None:
-        """Called before each wait for a message: raises `GoneError` if the conversation is to end here."""
+        """Called before each wait for a message. It raises `GoneError` to end the connection."""
 
 
 class PgStream(asyncio.Protocol):
-    """See the module's specification."""
+    """The buffered message stream of one connection, with the flow control that the module's docstring specifies."""
 
     def __init__(self, limits: NodeLimits, reader: Reader) -> None:
         self._limits = limits
         self._reader = reader
         self._parser = frontend.FrontendParser(limits)
         self.queue: deque[Any] = deque()
-        """Messages that wait; the reader may take them itself."""
+        """The received messages that are not handled yet. The consumer may pop them itself."""
         self._queued_bytes = 0
         self.out: list[bytes] = []
-        """Answers that have not left."""
+        """The responses that are not sent yet."""
         self._complete_at = -1
         self._transport: asyncio.Transport | None = None
         self._waiter: asyncio.Future[None] | None = None
@@ -73,7 +73,7 @@ class PgStream(asyncio.Protocol):
         self._encoding: Encoding | None = None
         self._next_look: asyncio.TimerHandle | None = None
         self.on_handshake: Callable[[bytes], None] | None = None
-        """Takes the connection's first bytes if they begin TLS."""
+        """This callback gets the connection's first bytes if they start a TLS handshake."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of asyncio's
@@ -139,30 +139,30 @@ class PgStream(asyncio.Protocol):
         self.wake()
 
     def wake(self) -> None:
-        """Let the reader look again whether it is to leave."""
+        """Wake the consumer, so that it checks again whether the connection should end."""
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
     @property
     def has_input(self) -> bool:
-        """Whether anything has come that was not taken yet."""
+        """Whether any received input is not consumed yet."""
         return bool(self.queue or self._parser.buffered_bytes)
 
     def write_to(self, transport: asyncio.Transport) -> None:
-        """TLS has come between this and the socket."""
+        """Write through the TLS layer that was inserted above the socket."""
         self._transport = transport
 
     def trust(self) -> None:
-        """The client has logged in: it may send long messages."""
+        """Allow full-size messages, now that the client has logged in."""
         self._parser.trusted()
 
     def speak(self, client_encoding: str) -> None:
-        """From now on the client's texts are in this encoding."""
+        """Transcode the client's text from and to this encoding from now on."""
         self._encoding = converted(client_encoding)
         self._parser.convert_strings(None if self._encoding is None else strings_in(self._encoding))
 
     async def next(self) -> Any:
-        """The next message."""
+        """Wait for the next message."""
         queue = self.queue
         while not queue:
             if self.gone:
@@ -179,7 +179,7 @@ class PgStream(asyncio.Protocol):
         return queue.popleft()
 
     async def next_within(self, bound: WireBound | None) -> Any:
-        """The next message; the bound's error when none comes in time."""
+        """Wait for the next message, and raise the timeout's error if none arrives in time."""
         if bound is None or self.queue:
             return await self.next()
         seconds, error = bound
@@ -192,17 +192,17 @@ class PgStream(asyncio.Protocol):
     # out
 
     def complete(self, tag: str) -> None:
-        """A statement has succeeded, unless that is withdrawn before it leaves."""
+        """Queue the completion of a statement, which can be withdrawn until it is sent."""
         self._complete_at = len(self.out)
         self.out.append(backend.command_complete(tag) if tag else backend.EMPTY_QUERY)
 
     def withdraw_complete(self) -> None:
-        """What was said last of a success is not true."""
+        """Withdraw the last CommandComplete if it is not sent yet."""
         if self._complete_at >= 0:
             self.out[self._complete_at] = b""
 
     def flush(self) -> None:
-        """Send the answers."""
+        """Send the queued responses."""
         out = self.out
         if out:
             if self._transport is not None and not self.gone:
@@ -212,14 +212,14 @@ class PgStream(asyncio.Protocol):
             self._complete_at = -1
 
     def hang_up(self, last: bytes = b"") -> None:
-        """Close the connection, after a last word if anybody hears it."""
+        """Close the connection, after sending `last` if the client is still there."""
         assert self._transport is not None
         if last and not self.gone and not self._transport.is_closing():
             self._transport.write(last)
         self._transport.close()
 
     async def drain(self) -> None:
-        """Wait until the client has read enough; one that leaves its answer unread is given up."""
+        """Wait until the client has read enough. Disconnect it if it leaves the response unread for too long."""
         try:
             async with asyncio.timeout(self._limits.unread_us / 1e6):
                 while self.writing_paused and not self.gone:

@@ -1,7 +1,8 @@
-"""The wire forms of SQL types for the PostgreSQL front door, from `txndb.sql.types`.
+"""The wire formats of SQL types for the pgwire server, from `txndb.sql.types`.
 
-Contexts are kept per time zone and styles, and are no session's own: what is made of them is shared by
-all. A text parameter such as 'now' reads the node's wall clock, since no transaction has begun when a Bind is decoded.
+Evaluation contexts are cached per time zone and styles and belong to no session, because all sessions share the
+encoders and decoders. A text parameter such as 'now' reads the node's wall clock, since no transaction has begun when a
+Bind is decoded.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class SqlTypeIO:
         return context
 
     def bound(self, type_oid: int) -> bool:
-        """regclass and its kin, enumerated types, and arrays of them: written as names of the session's catalogue."""
+        """Return whether values are written as names from the session's catalog: reg* types, enums and their arrays."""
         sql_type = find_type(type_oid)
         return sql_type is not None and reads_names(sql_type)
 

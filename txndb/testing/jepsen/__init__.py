@@ -1,6 +1,6 @@
-"""`txndb jepsen`: the simulator's workloads and checkers against real node processes, under faults that are real.
+"""`txndb jepsen`: the simulator's workloads and checkers against real node processes, under real faults.
 
-`client` speaks to nodes over pgwire, `fleet` starts and hurts their processes, `links` and `namespaces` break the
-network between them, `nemesis` decides what is hurt when, `run` leads from the start to the verdict, `report` and
-`plot` say what happened. Nothing in a node knows of it.
+`client` connects to nodes over pgwire, `fleet` controls their processes, `links` and `namespaces` break the network
+between them, `nemesis` schedules the faults, `run` runs a round, and `report` and `plot` show the results. Nodes
+contain no code for any of this.
 """

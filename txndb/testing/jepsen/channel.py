@@ -1,4 +1,7 @@
-"""What a client needs of a driver, and that over txndb's own. It neither reconnects nor interprets a loss."""
+"""The driver interface of a Jepsen client, and its implementation over txndb's driver.
+
+A channel neither reconnects nor interprets a lost connection.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ _RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What one statement gave."""
+    """The command tag and rows of one statement."""
 
     tag: str
     rows: list[tuple[Any, ...]]
@@ -39,11 +42,12 @@ class Channel(Protocol):
     async def ask(self, sql: str, params: tuple[Any, ...]) -> Answer: ...
     def close(self) -> None: ...
     def cut(self) -> None:
-        """End the connection under an `ask` that waits."""
+        """Break the connection while an `ask` is waiting."""
 
 
 class OwnChannel:
-    """Values travel as text; statements are prepared never, or at their second use."""
+    """A `Channel` over txndb's driver. Values are sent as text; statements are prepared never or at their second
+    use."""
 
     def __init__(self, wire: Wire, prepares: bool) -> None:
         self._wire = wire

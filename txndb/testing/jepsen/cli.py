@@ -128,14 +128,14 @@ def command(
 
 
 async def _interruptible(runner: Runner) -> RoundReport:
-    """A round that SIGTERM ends as Ctrl-C does: with everything stopped."""
+    """Run a round so that SIGTERM, like Ctrl-C, stops everything that it started."""
     task = asyncio.create_task(runner.run())
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     return await task
 
 
 def summary(report: RoundReport) -> str:
-    """One line."""
+    """Summarize a round in one line."""
     if report.failure:
         return f"could not be made: {report.failure}"
     done = {kind: sum(row[kind] for row in report.operations.values()) for kind in ("ok", "fail", "info")}
@@ -146,7 +146,7 @@ def summary(report: RoundReport) -> str:
 
 
 def story(report: RunReport) -> str:
-    """The end of a run, for people."""
+    """Format the final summary of a run."""
     lines = [
         f"operations {report.operations}",
         f"faults {report.faults}",

@@ -1,16 +1,15 @@
 """A client of real nodes over pgwire, with the records that `txndb.workloads.recording` keeps.
 
-It speaks through psycopg where that is installed, else through txndb's driver. A statement that is not answered in time
-is given up by shutting the socket: the client then knows as little as after a reset.
+It uses psycopg if that is installed, or else txndb's driver. When a statement times out, the client shuts the socket
+down, and then knows as little as after a reset.
 
-What an answer means (invariants):
-1. An error that ended the connection says nothing about what was under way, whatever its SQLSTATE:
-   `ConnectionLostError`.
+Invariants:
+1. An error that ended the connection is a `ConnectionLostError`, whatever its SQLSTATE: it says nothing about the
+   statement in flight.
 2. 08007 and 40003 are the gateway's own "outcome unknown".
-3. What decides – COMMIT, or a statement alone – and got neither "committed" nor an error is written down as a
-   `Doubt`, however the answer was missing: not known, not in time, or the connection broke. Whether the gateway lived
-   all the while, so that the doubt is the database's fault, is known after the run only: a process that ends itself is
-   noticed later than its connections break.
+3. A COMMIT or an autocommit statement that got neither success nor a definite error (the outcome was unknown, it timed
+   out or the connection broke) is recorded as an `UnknownOutcome`. That is the database's fault if the gateway was
+   alive throughout, which is known only after the run: a process's exit is detected later than its connections break.
 """
 
 from __future__ import annotations
@@ -34,8 +33,8 @@ _UNKNOWN: Final = ("08007", "40003")
 
 
 class Doubt(msgspec.Struct, frozen=True):
-    """An outcome that a client did not learn: an ambiguity of the database if its gateway, `node`, lived from `from_s`
-    to `to_s` (seconds since the run began). `index`: the operation's line in the history."""
+    """An outcome that a client did not learn. It is the database's fault if the gateway, `node`, was alive from
+    `from_s` to `to_s` (seconds since the run began). `index` is the operation's line in the history."""
 
     index: int
     node: int
@@ -45,7 +44,7 @@ class Doubt(msgspec.Struct, frozen=True):
 
 
 class Gateways(Protocol):
-    """What a client knows of the nodes."""
+    """The source of the nodes that a client may connect to."""
 
     def gateways(self) -> list[tuple[int, str, int]]:
         """Number, host and port of every node that is meant to serve."""
@@ -67,9 +66,9 @@ class WireConnection:
     def __init__(self, node: int, channel: Channel, timeout_s: float) -> None:
         self.node = node
         self.undecided = False
-        """Whether what was sent last decides, and has no definite answer."""
+        """Whether the last statement sent may have committed and has no definite response."""
         self.heard_s = time.monotonic()
-        """When the node last answered: the process at the other end lived then. One that came up later is another."""
+        """The time of the node's last response, when this process was alive. A later restart is another process."""
         self._channel = channel
         self._timeout_s = timeout_s
         self._timed_out = False
@@ -83,7 +82,7 @@ class WireConnection:
         database: str = "defaultdb",
         tls: dict[str, str] | None = None,
     ) -> WireConnection:
-        """Log in; `ConnectionLostError` when the node does not let us."""
+        """Log in, or raise `ConnectionLostError` if the node refuses."""
         node, host, port = gateway
         try:
             channel = await _open_channel(host, port, database, rng, tls)
@@ -93,7 +92,7 @@ class WireConnection:
 
     @property
     def broken(self) -> bool:
-        """Whether it is of no more use."""
+        """Whether the connection is unusable."""
         return self._channel.broken
 
     @property
@@ -161,7 +160,7 @@ class WireClient(RecordingClient):
         locking: bool = False,
         tls: dict[str, str] | None = None,
     ) -> None:
-        """`began_s`: the moment (monotonic) the history counts from. `tls`: libpq's parameters for it."""
+        """`began_s` is the monotonic time at which the history starts. `tls` holds libpq's TLS parameters."""
         super().__init__(number, rng, history, count, clients=clients, locking=locking)
         self.doubts: list[Doubt] = []
         self._nodes = nodes

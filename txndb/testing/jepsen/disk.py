@@ -1,12 +1,9 @@
 """A small disk for one node: a tmpfs over its data directory, which a ballast file fills to the last byte.
 
 Invariants
-1. The mount's source is named after the process that made it, as namespaces are; `remove_leftovers` unmounts those
-whose
-   process is gone.
-2. `release` takes away the ballast and nothing else. The ballast lies in `lost+found`, where a node expects things
-that are
-   not its own.
+1. The mount's source is named after the process that made it, as namespaces are. `remove_leftovers` unmounts those
+   whose process is gone.
+2. `release` deletes only the ballast. The ballast is in `lost+found`, where a node tolerates foreign files.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ _CHUNK: Final = 1 << 20
 
 
 class SmallDisk:
-    """Mounted at `directory` from the start until `close`."""
+    """A tmpfs that is mounted at `directory` until `close`."""
 
     def __init__(self, directory: Path, size_bytes: int = DISK_BYTES) -> None:
         self.directory = directory
@@ -44,7 +41,7 @@ class SmallDisk:
         )
 
     def fill(self) -> None:
-        """Leave no byte free."""
+        """Fill the disk to the last byte."""
         self._ballast.parent.mkdir(exist_ok=True)
         with open(self._ballast, "ab", buffering=0) as file:
             size = _CHUNK
@@ -57,17 +54,17 @@ class SmallDisk:
                     size //= 2
 
     def release(self) -> None:
-        """Room again."""
+        """Delete the ballast file."""
         self._ballast.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Unmount; what was on it is gone."""
+        """Unmount the disk, which discards its contents."""
         with suppress(ToolError):  # it is no longer mounted
             run(["umount", "-l", str(self.directory)])
 
 
 def why_not() -> str:
-    """Why there can be no small disks here; empty if there can."""
+    """Return why small disks are unavailable here, or "" if they are available."""
     if os.geteuid() != 0:
         return "mounting a small disk needs root"
     if shutil.which("mount") is None:
@@ -76,13 +73,13 @@ def why_not() -> str:
 
 
 def remove_leftovers() -> list[str]:
-    """Unmount the small disks of runs that were killed; where they were."""
+    """Unmount the small disks of runs that were killed, and return their mount points."""
     removed = []
     mounts = Path("/proc/mounts")
     for line in mounts.read_text().splitlines() if mounts.exists() else ():
         source, target, *_ = line.split()
         if source.startswith(f"{PREFIX}-") and not owner_lives(source):
-            with suppress(ToolError):  # somebody else was faster
+            with suppress(ToolError):  # another process has unmounted it
                 run(["umount", "-l", target.encode().decode("unicode_escape")])
                 removed.append(target)
     return removed

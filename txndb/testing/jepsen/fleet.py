@@ -1,16 +1,15 @@
-"""The node processes of one run, and everything that is done to them.
+"""The node processes of one run, and the faults that are applied to them.
 
-A node is *up*, *starting*, *paused*, *down* (a fault ended it, and it comes back) or *gone* (stopped for good, or
-never to be asked again). The fleet writes down when each node was disturbed, so that a client can tell whether its
-gateway lived all the while.
+A node is *up*, *starting*, *paused*, *down* (a fault ended it, and it will be restarted) or *gone* (stopped
+permanently). The fleet records when each node was disturbed, to decide whether a client's gateway was alive throughout.
 
-A node may end itself while it starts (it found no quorum), with a full disk, or because its clock is further off
-than the bound it was given. It is then started again. A node that ends itself without such a cause is a finding.
+A node may exit by itself while it starts (it found no quorum), with a full disk, or because its clock exceeds its error
+bound. It is then restarted. A node that exits without such a cause is a violation.
 
 Invariants
 1. `close` ends every process, mount and network of the run, whatever happened before.
-2. Methods block. What starts or hurts a process is called by one thread at a time; the others may be called by any.
-3. A disturbance is written down before the process is touched, and its end after the process works again.
+2. Methods block. One thread at a time may call those that start or disturb a process; any thread may call the others.
+3. A disturbance is recorded before the process is touched, and its end after the process works again.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ READY_TIMEOUT_S: Final = 45.0
 
 
 class State(enum.Enum):
-    """See the module."""
+    """The state of a node; the module's docstring explains the values."""
 
     UP = "up"
     STARTING = "starting"
@@ -55,7 +54,7 @@ class State(enum.Enum):
 
 @dataclass
 class Member:
-    """One node. `disturbances`: (from, to) in monotonic seconds; `to` is 0 while it lasts."""
+    """One node of the fleet. `disturbances` are (from, to) in monotonic seconds; `to` is 0 for an ongoing one."""
 
     number: int
     process: LocalNode
@@ -64,13 +63,13 @@ class Member:
     disk: SmallDisk | None = None
     clock: Path | None = None
     excuse: str = ""
-    """Why the node may end itself at the moment."""
+    """The reason why the node may exit by itself at the moment, or ""."""
     disturbances: list[tuple[float, float]] = field(default_factory=list)
 
 
 class Setup(msgspec.Struct, frozen=True):
-    """How nodes are made. `error_us`: what `--clock` vouches for. `faked_clocks`: with libfaketime. `small_disks`:
-    which nodes have one."""
+    """The nodes' configuration. `error_us` is the bound given to `--clock`, `faked_clocks` enables libfaketime, and
+    `small_disks` lists the nodes with a small disk."""
 
     error_us: int = 2_000
     faked_clocks: bool = False
@@ -79,7 +78,7 @@ class Setup(msgspec.Struct, frozen=True):
 
 
 class Fleet:
-    """See the module. `make_links` is given a function that tells each node's process."""
+    """The node processes of a run. `make_links` is called with a function that maps nodes to their process ids."""
 
     def __init__(
         self,
@@ -97,10 +96,10 @@ class Fleet:
         self._note = note
         self._closed = False
 
-    # --- the life of nodes
+    # --- node lifecycle
 
     def start(self, nodes: int) -> None:
-        """Found the cluster with node 1, then let the others join. Raises `StoreError` when one does not come up."""
+        """Bootstrap the cluster with node 1, then let the others join. Raise `StoreError` if one does not start."""
         for number in range(1, nodes + 1):
             self._make(number)
         for number in range(1, nodes + 1):
@@ -111,15 +110,15 @@ class Fleet:
             self._must_be_ready(self._members[number])
 
     def add(self) -> int:
-        """A node more joins; its number. It may fail to come up under faults, and is then tried again by `mend`."""
+        """Add a node and return its number. If it fails to start under faults, `restart_down_nodes` tries again."""
         number = max(self._members) + 1
         self._make(number)
         self.revive([number])
         return number
 
     def revive(self, numbers: Sequence[int]) -> bool:
-        """Start nodes that are down, all at once, for alone each may find no quorum; whether all of them serve. One
-        that ends itself meanwhile is noted, no more."""
+        """Start nodes that are down, all at once, because alone each may find no quorum. Return whether all of them
+        serve. A node that exits during its start is only noted."""
         down = [self._members[n] for n in numbers if self._members[n].state is State.DOWN]
         for member in down:
             self._spawn(member)
@@ -133,61 +132,61 @@ class Fleet:
         return all(self._members[n].state is State.UP for n in numbers)
 
     def kill(self, number: int) -> None:
-        """SIGKILL."""
+        """Kill a node with SIGKILL."""
         member = self._members[number]
         self._disturb(member, State.DOWN)
         member.process.kill()
 
     def stop(self, number: int, *, forever: bool = False) -> int:
-        """SIGTERM, and wait for the end; the exit code. `forever`: it never comes back."""
+        """Stop a node with SIGTERM and return its exit code. With `forever` it is never restarted."""
         member = self._members[number]
         self._disturb(member, State.GONE if forever else State.DOWN)
         return member.process.stop()
 
     def pause(self, number: int) -> None:
-        """SIGSTOP."""
+        """Pause a node with SIGSTOP."""
         member = self._members[number]
         self._disturb(member, State.PAUSED)
         self._signal(member, signal.SIGSTOP)
 
     def resume(self, number: int) -> None:
-        """SIGCONT."""
+        """Resume a node with SIGCONT."""
         member = self._members[number]
         if member.state is State.PAUSED:
             self._signal(member, signal.SIGCONT)
             self._calm(member, State.UP)
 
     def skew(self, number: int, offset_us: int) -> None:
-        """Set a node's wall clock off; needs a setup with `faked_clocks`."""
+        """Offset a node's wall clock. This needs a setup with `faked_clocks`."""
         clock = self._members[number].clock
         if clock is None:
             raise ValueError(f"the clock of node {number} cannot be moved")
         write_offset(clock, offset_us)
 
     def fill_disk(self, number: int) -> None:
-        """Leave no byte on a node's small disk; it may end itself, now and until it was started with room."""
+        """Fill a node's small disk. The node may exit by itself until it has been started with free space."""
         member = self._members[number]
         assert member.disk is not None
         member.excuse = "disk full"
         member.disk.fill()
 
     def release_disk(self, number: int) -> None:
-        """Room again; a node that ended itself stays down until `mend`."""
+        """Free the space on a node's disk. A node that exited stays down until `restart_down_nodes`."""
         disk = self._members[number].disk
         assert disk is not None
         disk.release()
 
     def excuse(self, number: int, why: str) -> None:
-        """From now on a node may end itself, or ("") may not."""
+        """Allow a node to exit by itself for this reason, or forbid it with ""."""
         self._members[number].excuse = why
 
     def mend(self) -> bool:
-        """Start every node that is down, and notice those that ended themselves; whether all serve that should."""
+        """Start every node that is down or has exited, and return whether all that should serve do so."""
         self.notice()
         return self.revive([n for n in self.numbers() if self.state(n) is not State.PAUSED])
 
     def notice(self) -> None:
-        """Nodes that have ended themselves are down."""
+        """Mark nodes that exited by themselves as down, and record a problem if that was not allowed."""
         for member in self._members.values():
             if member.state is State.UP and not member.process.is_running:
                 process = member.process.process
@@ -200,7 +199,7 @@ class Fleet:
                     self.problems.append(text)
 
     def heal(self) -> None:
-        """Undo every fault but a stop for good; nodes that are down are started by `mend`."""
+        """Undo every fault except a permanent stop. `restart_down_nodes` starts the nodes that are down."""
         self.links.heal()
         for member in self._members.values():
             if member.clock is not None:
@@ -229,7 +228,7 @@ class Fleet:
     ) -> None:
         self.close()
 
-    # --- what is known of it
+    # --- inspection
 
     def numbers(self, *states: State) -> list[int]:
         """The nodes in these states; all that are not gone if none is named."""
@@ -237,7 +236,6 @@ class Fleet:
         return [member.number for member in self._members.values() if member.state in wanted]
 
     def state(self, number: int) -> State:
-        """What a node is at the moment."""
         return self._members[number].state
 
     def running(self) -> list[LocalNode]:
@@ -245,7 +243,7 @@ class Fleet:
         return [member.process for member in self._members.values() if member.state is State.UP]
 
     def leaders(self) -> list[int]:
-        """The nodes that hold leases, the one with most of them first, as the nodes themselves say."""
+        """Return the nodes that report holding leases, the one with the most first."""
         counts: dict[int, int] = {}
         for member in self._members.values():
             if member.state is State.UP:
@@ -266,14 +264,14 @@ class Fleet:
         return found
 
     def undisturbed(self, node: int, from_s: float, to_s: float) -> bool:
-        """Whether one process of the node lived and ran from `from_s` to `to_s` (monotonic).
+        """Return whether one process of the node ran without interruption from `from_s` to `to_s` (monotonic).
 
-        To be asked after `notice`, which finds those that ended themselves. Clients reach every node all the time,
-        whatever is done to links."""
+        Call `detect_exits` first. Network faults do not count, because clients can always reach every node.
+        """
         disturbances = self._members[node].disturbances
         return all((ended and ended < from_s) or began > to_s for began, ended in disturbances)
 
-    # --- inside
+    # --- internals
 
     def _make(self, number: int) -> None:
         home = self.directory / f"node{number}"
@@ -311,7 +309,7 @@ class Fleet:
         self._calm(member, State.UP)
 
     def _disturb(self, member: Member, state: State) -> None:
-        """Nobody saw when a process ended by itself: that counts from the end of the last disturbance on."""
+        """Begin a disturbance. If the process exited at an unknown time, count from the end of the last one."""
         member.state = state
         ends = [to_s for _, to_s in member.disturbances]
         if all(ends):
@@ -326,7 +324,7 @@ class Fleet:
     def _leases(self, member: Member) -> int:
         try:
             status = member.process.status()
-        except OSError:  # it does not answer, so it leads nothing that we could know of
+        except OSError:  # A node that does not answer counts as holding no leases.
             return 0
         return sum(1 for one in status["ranges"] if one["leads"])
 
@@ -345,10 +343,10 @@ class Fleet:
 
 
 def tracebacks(paths: Sequence[tuple[int, Path]]) -> list[str]:
-    """The first unhandled exception of each node's log: in a node, that is a fault of ours.
+    """Return the first unhandled exception in each node's log, which indicates a bug.
 
-    Errors that a node means to end with (a disk that is full, no quorum at its start) are none: whether it may end is
-    judged by `Fleet.notice`.
+    Errors with which a node exits deliberately (a full disk, no quorum at its start) are skipped; `Fleet.detect_exits`
+    checks whether such an exit was allowed.
     """
     found = []
     for number, path in paths:
@@ -363,7 +361,7 @@ def tracebacks(paths: Sequence[tuple[int, Path]]) -> list[str]:
 
 
 def _fault(lines: list[str], at: int) -> str:
-    """What a traceback that begins there says, with the line before it; empty if the node meant it."""
+    """Return the exception of the traceback at line `at` with the preceding line, or "" for a deliberate exit."""
     block = list(itertools.takewhile(lambda line: not _STAMP.match(line), lines[at:]))
     raised = [line for line in block if _RAISED.match(line) and not line.startswith(_TRACE)]
     last = raised[-1] if raised else block[-1]

@@ -1,7 +1,7 @@
-"""A `Channel` through psycopg (the extra of that name): a witness that shares no code with the nodes.
+"""A `Channel` through psycopg (the extra of that name), which shares no code with the nodes.
 
-Each connection draws how it speaks – statements prepared never, at once or after a few times; values as text or
-binary – so that all of the extended protocol is used.
+To cover the whole extended protocol, each connection chooses at random when it prepares statements (never, at once or
+after a few uses) and whether values are text or binary.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _PREPARE_AFTER: Final = (None, 0, 2)
 
 
 class LibpqChannel:
-    """See the module's specification."""
+    """A `Channel` over one psycopg connection."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Any], binary: bool) -> None:
         self._connection = connection

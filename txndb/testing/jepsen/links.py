@@ -1,10 +1,10 @@
-"""The network between nodes, and what can be done to it: one protocol, two ways.
+"""The network between nodes and its faults: one interface with two implementations.
 
 `ProxyLinks` sends every connection between nodes through a proxy (`txndb.testing.proxy`): it can block and delay,
-works everywhere, and loses nothing, for it is TCP. `NamespaceLinks` (`txndb.testing.jepsen.namespaces`) gives every
+works everywhere, and cannot lose packets. `NamespaceLinks` (`txndb.testing.jepsen.namespaces`) gives every
 node a network of its own: it can block and lose packets, and delay them where the kernel has netem.
 
-A link is (node that sends, node that receives). Clients reach every node over links of their own, which stay whole.
+A link is (node that sends, node that receives). Clients reach every node over links of their own, which never fail.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ NETNS: Final = "netns"
 
 
 class Place(msgspec.Struct, frozen=True):
-    """Where a node runs: its listeners, how others reach it, and what its command begins with."""
+    """A node's network setup: its listeners, its advertised address, and extra options and a prefix for its command."""
 
     rpc: str
     advertise: str
@@ -41,29 +41,29 @@ class Links(Protocol):
     can_lose: bool
 
     def place(self, node: int) -> Place:
-        """Make a place for a node that does not run yet."""
+        """Allocate the network setup of a node that does not run yet."""
 
     def block(self, links: Iterable[Link]) -> None:
-        """Nothing passes these links until as many `unblock`s."""
+        """Block these links until `unblock` has been called as many times."""
 
     def unblock(self, links: Iterable[Link]) -> None:
-        """The links pass packets again."""
+        """Undo one `block` of these links."""
 
     def delay(self, links: Iterable[Link], seconds: float) -> None:
-        """What passes takes so much longer; 0 ends it."""
+        """Delay the traffic on these links; 0 ends the delay."""
 
     def lose(self, links: Iterable[Link], percent: int) -> None:
-        """Of every hundred packets so many (below 100) are dropped, by chance; 0 ends it."""
+        """Drop this percentage (below 100) of packets at random; 0 ends the loss."""
 
     def heal(self) -> None:
-        """The network is whole again."""
+        """End all network faults."""
 
     def close(self) -> None:
         """Remove everything."""
 
 
 class ProxyLinks:
-    """See the module. `pids` says which process each node is at the moment."""
+    """`Links` through a TCP proxy. `pids` returns the current process id of each node."""
 
     kind = PROXY
     can_delay = True

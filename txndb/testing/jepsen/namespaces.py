@@ -1,19 +1,17 @@
-"""Nodes in network namespaces of their own, joined by a bridge, with packets dropped by nftables: needs root on
-Linux.
+"""Runs each node in its own network namespace, on a bridge, and drops packets with nftables. Needs root on Linux.
 
     root namespace --veth-- hub namespace [ bridge ] --veth-- node 1's namespace (10.213.N.1)
       (10.213.N.254)                        |
                                             +------veth------ node 2's namespace (10.213.N.2)  …
 
 Each node drops what arrives from the peers it is cut off from, so links break one way or both, inside the kernel, and
-TCP does what it does then. Clients live in the root namespace and reach every node.
+TCP reacts as on a real network. Clients live in the root namespace and reach every node.
 
 Invariants
-1. Everything hangs on namespaces that are named `txnjep-PID-STARTED-…` after the process that made them: `close`
+1. Everything belongs to namespaces that are named `txnjep-PID-STARTED-…` after the process that made them. `close`
    deletes them, and with them veths, bridge and rules.
-2. `remove_leftovers` removes those (and mounts, see `disk`) whose process is gone, and no others. Processes that
-still
-   run in such a namespace are nodes nobody watches any more; they are killed.
+2. `remove_leftovers` removes only the namespaces (and mounts, see `disk`) whose process is gone. It kills the orphaned
+   nodes that still run in them.
 """
 
 from __future__ import annotations
@@ -41,11 +39,11 @@ _COMMAND_TIMEOUT_S: Final = 20.0
 
 
 class ToolError(Exception):
-    """A command of the system failed; the message is its own."""
+    """A system command failed. The message holds its output."""
 
 
 def run(command: Sequence[str], text: str = "") -> str:
-    """Run a command to its end; its output. Raises `ToolError`."""
+    """Run a command and return its output, or raise `ToolError`."""
     try:
         done = subprocess.run(
             command, input=text, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_S, check=False
@@ -58,7 +56,7 @@ def run(command: Sequence[str], text: str = "") -> str:
 
 
 def owner_tag() -> str:
-    """What this process calls its namespaces and mounts."""
+    """Return the prefix of the names of this process's namespaces and mounts."""
     pid = os.getpid()
     return f"{PREFIX}-{pid}-{_started(pid)}"
 
@@ -79,7 +77,7 @@ def owner_lives(name: str) -> bool:
 
 
 def namespaces() -> list[str]:
-    """All namespaces of runs, this one's and others'."""
+    """Return the namespaces of all runs, including other processes'."""
     try:
         lines = run(["ip", "netns", "list"]).splitlines()
     except ToolError:
@@ -97,7 +95,7 @@ def delete_namespace(name: str) -> None:
 
 
 def remove_leftovers() -> list[str]:
-    """Remove the namespaces of runs that were killed, as root; their names."""
+    """Remove the namespaces of killed runs, if running as root, and return their names."""
     gone = [name for name in namespaces() if not owner_lives(name)] if os.geteuid() == 0 else []
     for name in gone:
         delete_namespace(name)
@@ -105,7 +103,7 @@ def remove_leftovers() -> list[str]:
 
 
 def why_not() -> str:
-    """Why namespaces cannot be had here; empty if they can."""
+    """Return why network namespaces are unavailable here, or "" if they are available."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     missing = [tool for tool in ("ip", "nft") if shutil.which(tool) is None]
@@ -123,7 +121,7 @@ def why_not() -> str:
 
 
 def why_no_netem() -> str:
-    """Why the kernel cannot delay packets (inside a namespace); empty if it can. Needs what `why_not` asks for."""
+    """Return why the kernel cannot delay packets, or "" if it can. This needs network namespaces."""
     name = f"{owner_tag()}-netem"
     try:
         run(["ip", "netns", "add", name])
@@ -136,10 +134,11 @@ def why_no_netem() -> str:
 
 
 def delays(device: str, late_s: Mapping[str, float]) -> str:
-    """What tc is told so that packets to these addresses, and no others, leave a device later. Its root is to be free.
+    """Return the tc commands that delay a device's packets to these addresses only. The device must have no root qdisc.
 
-    netem itself delays all it is given, so it stands in classes of htb that only the chosen packets go through; their
-    rate is one that no node reaches."""
+    netem delays every packet that it gets, so it is attached to htb classes that only the chosen packets pass. Their
+    rate is higher than any node reaches.
+    """
     lines = [f"qdisc add dev {device} root handle 1: htb"]
     for number, (address, seconds) in enumerate(late_s.items(), 1):
         lines += [
@@ -158,7 +157,7 @@ _TABLE: Final = """table inet faults {
 
 
 class NamespaceLinks:
-    """See the module. Raises `ToolError` when it cannot be set up, with nothing left behind."""
+    """`Links` through network namespaces. If the setup fails, it cleans up and raises `ToolError`."""
 
     kind = NETNS
     can_lose = True
@@ -255,14 +254,14 @@ class NamespaceLinks:
         self.delay(list(self._late_s), 0)
 
     def close(self) -> None:
-        with suppress(ToolError):  # it was not made yet; deleted by itself it would stay for a moment
+        with suppress(ToolError):  # It may not exist yet. Left to the kernel, it would linger for a moment.
             run(["ip", "link", "delete", self._port])
         for name in namespaces():
             if name.startswith(f"{self.tag}-"):
                 delete_namespace(name)
 
     def rules(self, node: int) -> str:
-        """What nftables is told for one node."""
+        """Return the nftables commands for one node."""
         lines = ["flush chain inet faults arriving"]
         for (sender, receiver), count in sorted(self._blocked.items()):
             if receiver == node and count > 0:

@@ -1,12 +1,12 @@
-"""Who does harm: faults of every kind, drawn one after another in two lanes, written down with their times.
+"""Injects faults of every kind, chosen one after another in two lanes, and records their times.
 
-One lane hurts processes (kill, pause, term, disk-full, membership), the other what surrounds them (partition,
-delay, loss, clock), so that faults of the two overlap and no two threads touch the same process. Between faults
-there are pauses, for much goes wrong when things come back.
+One lane disturbs processes (kill, pause, term, disk-full, membership), and the other the network and clocks (partition,
+delay, loss, clock). So faults of the two lanes overlap, and no two threads touch the same process. There are pauses
+between faults, because many bugs show during recovery.
 
 Invariants
 1. A fault that began is ended by its lane, or by `Fleet.heal`.
-2. A node stopped for good is one of a minority, and only one is per run.
+2. At most one node per run is stopped permanently, and only if it is a minority.
 """
 
 from __future__ import annotations
@@ -30,14 +30,13 @@ PAUSE_S: Final = (0.2, 2.5)
 _DELAYS_S: Final = (0.02, 0.1, 0.3)
 _LOSSES: Final = (2, 10, 30)
 _PARTITIONS: Final = {"halves": 2, "isolate": 2, "leader": 2, "one way": 2, "ring": 4, "bridge": 3}
-"""With how many nodes each kind cuts anything: of three, each is the neighbour of both others in a ring."""
+"""The fewest nodes with which each kind of partition cuts a link. A ring of three, for example, cuts none."""
 _WITHIN: Final = 0.9
-"""Share of E that a clock is moved by at most, where the bound is to hold."""
+"""The largest clock offset as a fraction of E, in rounds where the bound must hold."""
 
 
 class Happening(msgspec.Struct):
-    """One fault, or (`kind` "note") something that happened. Seconds since the run began; `to_s` 0: it has no end
-    yet."""
+    """A fault, or a note if `kind` is "note". Times are seconds since the run began; `to_s` is 0 until a fault ends."""
 
     from_s: float
     to_s: float
@@ -46,10 +45,10 @@ class Happening(msgspec.Struct):
 
 
 class Journal:
-    """What the nemesis did, in memory and as JSON lines in a file. Any thread may write."""
+    """The nemesis's event log, in memory and as JSON lines in a file. Any thread may write."""
 
     def __init__(self, path: Path, began_s: float) -> None:
-        """`began_s`: monotonic seconds that times count from."""
+        """`began_s` is the monotonic time from which event times count."""
         self.happenings: list[Happening] = []
         self._began_s = began_s
         self._lock = threading.Lock()
@@ -60,20 +59,20 @@ class Journal:
         return round(time.monotonic() - self._began_s, 3)
 
     def note(self, text: str) -> None:
-        """Something happened that is no fault."""
+        """Record an event that is not a fault."""
         now = self.now_s()
         self._keep(Happening(now, now, "note", text))
         self._write("note", "note", text)
 
     def begin(self, kind: str, what: str) -> Happening:
-        """A fault begins."""
+        """Record the start of a fault."""
         happening = Happening(self.now_s(), 0.0, kind, what)
         self._keep(happening)
         self._write("begin", kind, what)
         return happening
 
     def end(self, happening: Happening) -> None:
-        """A fault has ended."""
+        """Record the end of a fault."""
         happening.to_s = self.now_s()
         self._write("end", happening.kind, happening.what)
 
@@ -93,7 +92,7 @@ class Journal:
 
 
 class Scene:
-    """What faults are drawn with. `wait` returns early when the run is to stop."""
+    """The context in which one lane chooses and applies faults. `wait` returns early when the run stops."""
 
     def __init__(self, fleet: Fleet, rng: Random, stop: threading.Event, journal: Journal) -> None:
         self.fleet = fleet
@@ -116,7 +115,7 @@ class Scene:
         return self._stop.is_set()
 
     def victims(self, count: int) -> list[int]:
-        """Nodes that serve; half of the time the busiest leader is the first of them."""
+        """Choose serving nodes at random. Half of the time, the node with the most leases comes first."""
         serving = self.fleet.numbers(State.UP)
         chosen = self.rng.sample(serving, min(count, len(serving)))
         if chosen and self.rng.random() < 0.5:
@@ -126,14 +125,14 @@ class Scene:
         return chosen
 
     def few(self) -> int:
-        """How many nodes are hurt at once: mostly one, at times two, rarely all."""
+        """Choose how many nodes a fault hits: mostly one, sometimes two, rarely all."""
         draw = self.rng.random()
         everybody = len(self.fleet.numbers())
         return 1 if draw < 0.65 or everybody < 3 else 2 if draw < 0.92 else everybody
 
     @contextmanager
     def fault(self, kind: str, what: str) -> Iterator[None]:
-        """Write down that a fault lasts."""
+        """Record a fault that lasts for the duration of the block."""
         happening = self.journal.begin(kind, what)
         try:
             yield
@@ -155,7 +154,7 @@ def kill(scene: Scene) -> None:
 
 
 def term(scene: Scene) -> None:
-    """SIGTERM: a node drains, hands its leases over and ends; then it starts again."""
+    """Stop a node with SIGTERM, so that it drains and transfers its leases, and start it again."""
     for node in scene.victims(1):
         with scene.fault("term", f"node {node}"):
             code = scene.fleet.stop(node)
@@ -166,7 +165,7 @@ def term(scene: Scene) -> None:
 
 
 def pause(scene: Scene) -> None:
-    """SIGSTOP some nodes for a while: they come back with old ideas."""
+    """Pause some nodes with SIGSTOP for a while, so that they resume with stale state."""
     victims = scene.victims(scene.few())
     with scene.fault("pause", f"nodes {victims}"):
         try:
@@ -179,7 +178,7 @@ def pause(scene: Scene) -> None:
 
 
 def disk_full(scene: Scene) -> None:
-    """No byte is left on a node's disk; later there is room again."""
+    """Fill a node's disk for a while."""
     small = sorted(scene.fleet.setup.small_disks & set(scene.fleet.numbers(State.UP)))
     if not small:
         return
@@ -195,7 +194,7 @@ def disk_full(scene: Scene) -> None:
 
 
 def membership(scene: Scene) -> None:
-    """A node joins; then one is stopped for good, once."""
+    """Add a node the first time; later, stop one node permanently, once."""
     if not scene.added:
         scene.added = True
         with scene.fault("membership", "a node joins"):
@@ -211,12 +210,12 @@ def membership(scene: Scene) -> None:
                 scene.hold()
 
 
-# --- what surrounds them
+# --- network and clocks
 
 
 def partition(scene: Scene) -> None:
-    """Links are cut: halves, one node alone, the busiest leader alone, one way only, a ring, two halves with a
-    bridge."""
+    """Cut links for a while: into halves, around one node or the busiest leader, in one direction only, into a ring, or
+    into two halves with a bridge."""
     nodes = scene.fleet.numbers()
     if len(nodes) < 2:
         return
@@ -232,7 +231,7 @@ def partition(scene: Scene) -> None:
 def draw_partition(
     rng: Random, nodes: Sequence[int], leaders: Callable[[], list[int]]
 ) -> tuple[str, list[Link]]:
-    """A partition's name, and the links it cuts: at least one, of two nodes or more."""
+    """Choose a partition of two or more nodes. Return its name and the links that it cuts (at least one)."""
     shuffled = rng.sample(list(nodes), len(nodes))
     kind = rng.choice([kind for kind, nodes_min in _PARTITIONS.items() if len(nodes) >= nodes_min])
     if kind == "halves":
@@ -261,7 +260,7 @@ def draw_partition(
 
 
 def delay(scene: Scene) -> None:
-    """What nodes say to each other takes longer."""
+    """Delay the traffic between nodes for a while."""
     links = _some_links(scene)
     if not links:
         return
@@ -275,7 +274,7 @@ def delay(scene: Scene) -> None:
 
 
 def loss(scene: Scene) -> None:
-    """Packets are lost."""
+    """Drop packets between nodes for a while."""
     links = _some_links(scene)
     if not links:
         return
@@ -289,7 +288,7 @@ def loss(scene: Scene) -> None:
 
 
 def _some_links(scene: Scene) -> list[Link]:
-    """All links, or those of one node; none where there is only one."""
+    """Choose all links or those of one node. A single-node cluster has none."""
     nodes = scene.fleet.numbers()
     if scene.rng.random() < 0.4:
         return [(a, b) for a in nodes for b in nodes if a != b]
@@ -298,7 +297,7 @@ def _some_links(scene: Scene) -> list[Link]:
 
 
 def clock(scene: Scene) -> None:
-    """Clocks step, within the bound that nodes were told."""
+    """Step some clocks, within the error bound that the nodes were given."""
     bound = int(scene.fleet.setup.error_us * _WITHIN)
     nodes = scene.fleet.numbers()
     chosen = scene.rng.sample(nodes, scene.rng.randrange(1, len(nodes) + 1))
@@ -314,7 +313,7 @@ def clock(scene: Scene) -> None:
 
 
 def clock_beyond(scene: Scene) -> None:
-    """One clock lies: it is further off than the bound. The node may end itself; nothing may be lost."""
+    """Move one clock beyond the error bound. The node may exit, but no data may be lost."""
     bound = scene.fleet.setup.error_us
     node = scene.rng.choice(scene.fleet.numbers())
     offset_us = scene.rng.choice((-1, 1)) * bound * scene.rng.choice((2, 10, 100, 1000))
@@ -344,11 +343,11 @@ NEMESES: Final = (*PROCESS_FAULTS, *OUTER_FAULTS)
 
 
 class Nemesis:
-    """Both lanes, each in a thread of its own, from `start` to `stop`."""
+    """Runs both lanes, each in its own thread, from `start` to `stop`."""
 
     def __init__(self, fleet: Fleet, kinds: Sequence[str], seed: int, journal: Journal) -> None:
         self.failure: BaseException | None = None
-        """What ended a lane before its time: a failure of the machinery, not of the database."""
+        """The exception that ended a lane early. It is a failure of the test harness, not of the database."""
         self._stop = threading.Event()
         self._threads = []
         for lane, faults in (("processes", PROCESS_FAULTS), ("surroundings", OUTER_FAULTS)):
@@ -362,19 +361,19 @@ class Nemesis:
                 self._threads.append(thread)
 
     def start(self) -> None:
-        """Begin."""
+        """Start injecting faults."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """No more faults; returns when the last one has ended."""
+        """Stop injecting faults, and wait until the last one has ended."""
         self._stop.set()
         for thread in self._threads:
             if thread.ident is not None:
                 thread.join()
 
     def _lane(self, scene: Scene, faults: list[Fault], mends: bool) -> None:
-        """One after another, each kind once before any comes a second time. `mends`: also start what ended itself."""
+        """Run faults in sequence, each kind once before any repeats. With `restarts`, also restart exited nodes."""
         bag: list[Fault] = []
         try:
             while not scene.is_over:

@@ -1,9 +1,8 @@
-"""Which rounds a run is made of: workloads one after another, each with the nemeses that go together.
+"""Plans the rounds of a run: one workload after another, each with nemeses that are compatible.
 
-Not all nemeses do. Loss of packets needs network namespaces, delay needs the proxy where the kernel has no netem,
-and under a clock that lies beyond its bound real-time order cannot be asked for, so the strict rounds do without
-it. Three kinds of round come of that; with enough workloads each gets one of them in turn (another one with the
-next seed), with fewer each gets all.
+Packet loss needs network namespaces, and delay needs the proxy if the kernel has no netem. Real-time order cannot be
+required when a clock exceeds its bound, so the strict rounds omit that nemesis. This gives three kinds of round. With
+enough workloads each gets one kind in turn (another with the next seed); with fewer, each gets all.
 """
 
 from __future__ import annotations
@@ -19,14 +18,14 @@ from txndb.testing.jepsen.run import Round
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """A kind of round."""
+    """A kind of round: its network implementation and its nemeses."""
 
     links: str
     nemesis: tuple[str, ...]
 
 
 def unavailable(nemeses: Sequence[str]) -> dict[str, str]:
-    """Those of the nemeses that cannot be had on this machine, and why."""
+    """Return the nemeses that are unavailable on this machine, each with the reason."""
     missing: dict[str, str] = {}
     if "loss" in nemeses and (why := namespaces.why_not()):
         missing["loss"] = why
@@ -40,7 +39,7 @@ def unavailable(nemeses: Sequence[str]) -> dict[str, str]:
 
 
 def kinds_of(nemeses: Sequence[str], has_namespaces: bool, has_netem: bool) -> list[Kind]:
-    """The kinds of rounds that cover these nemeses; without any, one calm kind."""
+    """Return the kinds of round that cover these nemeses. Without nemeses, return one kind without faults."""
     inside = tuple(n for n in nemeses if n != "delay" or has_netem)
     through = tuple(n for n in nemeses if n != "loss")
     strict_inside = tuple(n for n in inside if n != "clock-beyond")
@@ -68,7 +67,7 @@ def plan_rounds(
     clients: int,
     seed: int,
 ) -> list[Round]:
-    """The rounds; the seconds are divided among them."""
+    """Return the rounds, with the seconds divided among them."""
     wanted = tuple(n for n in nemeses if n not in missing)
     has_namespaces = not namespaces.why_not()
     kinds = kinds_of(wanted, has_namespaces, has_namespaces and not namespaces.why_no_netem())

@@ -62,7 +62,7 @@ def points(ops: Sequence[Op]) -> list[Point]:
 
 
 def draw(title: str, ops: Sequence[Op], happenings: Sequence[Happening]) -> str:
-    """The picture."""
+    """Return the SVG of a run."""
     done = points(ops)
     faults = [h for h in happenings if h.kind != "note"]
     ends = [point.to_s for point in done] + [h.to_s for h in faults]
@@ -83,7 +83,7 @@ def draw(title: str, ops: Sequence[Op], happenings: Sequence[Happening]) -> str:
 
 
 class _Axes:
-    """Where seconds are."""
+    """The time axis that both panels share."""
 
     def __init__(self, span_s: float) -> None:
         self.span_s = span_s
@@ -91,11 +91,11 @@ class _Axes:
         self.step_s = next((step for step in steps if span_s / step <= 15), 7200)
 
     def x(self, seconds: float) -> float:
-        """A moment's place."""
+        """Return the x coordinate of a time."""
         return LEFT + (WIDTH - LEFT - RIGHT) * min(max(seconds, 0.0), self.span_s) / self.span_s
 
     def frame(self, top: float, label: str) -> list[str]:
-        """A panel's border, its name, and marks of time."""
+        """Return a panel's border, label and time ticks."""
         parts = [
             f'<rect x="{LEFT}" y="{top}" width="{WIDTH - LEFT - RIGHT}" height="{PANEL}" fill="none" stroke="#888"/>',
             f'<text transform="translate(16 {top + PANEL / 2}) rotate(-90)" text-anchor="middle">{label}</text>',

@@ -1,4 +1,4 @@
-"""What came of a run, in numbers: one `RoundReport` per workload, one `RunReport` over all.
+"""The results of a run: one `RoundReport` per workload, and one `RunReport` for all.
 
 `lost_writes` counts acknowledged writes that the last read does not show, found without any checker where the
 workload only ever adds (append, set, set-full); for the others the checker's findings are what there is.
@@ -22,7 +22,7 @@ FINAL_PROCESS: Final = 1_000_000
 
 
 class RoundReport(msgspec.Struct, frozen=True):
-    """One workload under some nemeses."""
+    """The results of one workload under some nemeses."""
 
     ok: bool
     workload: str
@@ -33,9 +33,9 @@ class RoundReport(msgspec.Struct, frozen=True):
     clients: int
     seconds: float
     real_time: bool
-    """Whether clocks were within their bound, so that real-time order was asked for."""
+    """Whether clocks were within their bound, so that real-time order was checked."""
     operations: dict[str, dict[str, int]]
-    """By f: how many ok, fail, info."""
+    """The counts of ok, fail and info, by operation type (`f`)."""
     faults: dict[str, int]
     violations: list[str]
     lost_writes: int
@@ -46,11 +46,11 @@ class RoundReport(msgspec.Struct, frozen=True):
     skipped: dict[str, str]
     counts: dict[str, int]
     failure: str = ""
-    """Why the round could not be made: a failure of this machine or of the machinery."""
+    """Why the round could not run: a failure of this machine or of the test harness."""
 
 
 class RunReport(msgspec.Struct, frozen=True):
-    """All rounds."""
+    """The results of all rounds."""
 
     ok: bool
     rounds: list[RoundReport]
@@ -88,7 +88,7 @@ def fault_counts(happenings: Sequence[Happening]) -> dict[str, int]:
 
 
 def lost_writes(model: str, ops: Sequence[Op]) -> int:
-    """See the module."""
+    """Count the acknowledged writes that the final read lacks, for the workloads that only add."""
     if model == "append":
         return _lost_elements(_appended(ops), _lists(ops))
     if model in ("set", "set-full"):
@@ -136,7 +136,7 @@ def _last_reads(ops: Sequence[Op]) -> list[Op]:
 
 
 def over_all(rounds: list[RoundReport], directory: str, seed: int) -> RunReport:
-    """Add up."""
+    """Sum the reports of the rounds."""
     operations: Counter[str] = Counter()
     faults: Counter[str] = Counter()
     for one in rounds:

@@ -1,17 +1,17 @@
-"""One round – one workload on a cluster of its own under some nemeses – from the first node to the verdict.
+"""Runs one round: one workload on its own cluster under some nemeses, from the first node to the verdict.
 
 1. *start*: nodes come up and join; the workload makes its tables.
-2. *safety*: clients work while the nemesis does harm. Nothing wrong may be seen.
+2. *safety*: clients work while the nemesis injects faults. No anomaly may be observed.
 3. *heal*: everything works again; within `PROGRESS_S` every client must complete an operation.
 4. *rest*: clients stop; replicas must become equal byte by byte.
 5. *verdict*: everything is read once more, nodes are stopped, and the checker judges the whole history.
 
-The round's directory keeps `history.jsonl` (for `txndb check`), `nemesis.jsonl`, `plot.svg`, `report.json` and each
+The round's directory holds `history.jsonl` (for `txndb check`), `nemesis.jsonl`, `plot.svg`, `report.json` and each
 node's log.
 
 A violation is what the checker finds, an acknowledged write that is gone, an outcome that a client did not learn from
 a gateway that lived, no progress after healing, replicas that differ, a node that ended itself without cause, a
-traceback in a node's log. That the cluster cannot be started at all, or the machinery fails, is a failure, not a
+traceback in a node's log. That the cluster cannot be started at all, or the harness fails, is a failure, not a
 violation.
 
 Invariant: whatever happens, Ctrl-C included, no process, mount or namespace of the round is left.
@@ -53,21 +53,21 @@ from txndb.workloads.api import ConnectionLostError, GaveUpError
 from txndb.workloads.verdicts import judge
 
 CLIENT_TIMEOUT_S: Final = STATEMENT_TIMEOUT_US / 1e6 + 15
-"""Longer than a gateway that lives may leave an outcome open, and than any fault lasts."""
+"""This is longer than a live gateway may leave an outcome open, and than any fault lasts."""
 PROGRESS_S: Final = 90.0
 REST_S: Final = 90.0
-"""Both are longer than a client waits for an answer, so that a lost one is reported as what it is."""
+"""Both exceed the client's timeout, so that a lost response is reported as such."""
 AGREE_S: Final = 60.0
 THINK_S: Final = 0.1
 ERROR_US: Final = 20_000
-"""What `--clock` vouches for where clocks are moved."""
+"""The error bound given to `--clock` in rounds that move clocks."""
 _TOGETHER_US: Final = 2_000
-"""And where they are not: all nodes read the same clock."""
+"""The error bound in other rounds, where all nodes read the same clock."""
 _MAKING: Final = (StoreError, namespaces.ToolError, OSError)
 
 
 class Round(msgspec.Struct, frozen=True):
-    """What to do. `skipped`: nemeses that were asked for and cannot be had, with the reason."""
+    """The parameters of a round. `skipped` maps requested but unavailable nemeses to the reason."""
 
     workload: str
     nemesis: tuple[str, ...]
@@ -85,7 +85,7 @@ class Round(msgspec.Struct, frozen=True):
         return "clock-beyond" not in self.nemesis
 
     def setup(self) -> Setup:
-        """How nodes are made for it."""
+        """Return the nodes' configuration for this round."""
         moved = "clock" in self.nemesis or "clock-beyond" in self.nemesis
         small = derive(self.seed, "disk").randrange(2, self.nodes + 1) if "disk-full" in self.nemesis else 0
         return Setup(
@@ -102,12 +102,12 @@ def make_links(kind: str, pids: Callable[[], dict[int, int]]) -> Links:
 
 
 def remove_leftovers() -> list[str]:
-    """What runs that were killed have left behind, removed."""
+    """Remove the mounts and namespaces that killed runs left behind, and return their names."""
     return [*disk.remove_leftovers(), *namespaces.remove_leftovers()]
 
 
 class Runner:
-    """One round. `say` is told what happens."""
+    """Runs one round, and reports its progress to `say`."""
 
     def __init__(self, plan: Round, directory: Path, say: Callable[[str], None]) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -126,7 +126,7 @@ class Runner:
         self._stopping = False
 
     async def run(self) -> RoundReport:
-        """Lead the round to its verdict; writes the directory's files in any case."""
+        """Run the round and return its report. The directory's files are written in any case."""
         failure = ""
         try:
             with Fleet(
@@ -153,7 +153,7 @@ class Runner:
     # --- phases
 
     async def _course(self, fleet: Fleet) -> str:
-        """All phases with nodes; what failed that is nobody's bug, or empty."""
+        """Run all phases that need nodes. Return a failure that is not a violation, or ""."""
         await asyncio.to_thread(fleet.start, self.plan.nodes)
         self._say(f"{self.plan.nodes} nodes serve ({fleet.links.kind}); setting up")
         client = self._client(fleet, -1)
@@ -194,7 +194,7 @@ class Runner:
         )
 
     async def _recover(self, fleet: Fleet) -> None:
-        """Heal, and require that every node serves and every client gets on."""
+        """Heal, and require that every node serves and every client makes progress."""
         await asyncio.to_thread(fleet.heal)
         self._journal.note("healed")
         limit_s = time.monotonic() + PROGRESS_S
@@ -277,7 +277,7 @@ class Runner:
         self.counts[what] += 1
 
     def _never_told(self, fleet: Fleet) -> list[Doubt]:
-        """The clients' doubts that a gateway is to blame for, because it lived all the while."""
+        """Return the unknown outcomes that are the database's fault, because the gateway was alive throughout."""
         began_s = self._began_s
         return [
             doubt
@@ -286,7 +286,7 @@ class Runner:
             if fleet.undisturbed(doubt.node, began_s + doubt.from_s, began_s + doubt.to_s)
         ]
 
-    # --- what is kept
+    # --- output
 
     def _write_files(self) -> None:
         lines = b"".join(line_of(op) + b"\n" for op in self.history.ops)
