@@ -22,7 +22,7 @@ from run import replace_between
 
 import txndb
 from txndb.tools.demo import Demo
-from txndb.tools.grow import SPLITS, Holder, is_even
+from txndb.tools.grow import SPLITS, NodeLoad, is_even
 from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
 Lines = Iterator[tuple[str, str, str]]
@@ -45,9 +45,9 @@ def until(done: Callable[[], object], bound_s: float = 300.0) -> float:
     return time.monotonic() - began_s
 
 
-def holders(node: LocalNode) -> list[Holder]:
+def holders(node: LocalNode) -> list[NodeLoad]:
     return [
-        Holder(*row) for row in sql(node, f"SELECT {', '.join(Holder._fields)} FROM txndb_internal.nodes")
+        NodeLoad(*row) for row in sql(node, f"SELECT {', '.join(NodeLoad._fields)} FROM txndb_internal.nodes")
     ]
 
 

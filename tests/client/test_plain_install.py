@@ -12,7 +12,7 @@ import pytest
 
 from txndb.client import OperationalError, connect
 from txndb.client.target import parse_target
-from txndb.testing.jepsen.channel import OwnChannel
+from txndb.testing.jepsen.channel import DriverChannel
 from txndb.testing.jepsen.client import WireConnection
 from txndb.workloads.api import ConnectionLostError
 
@@ -47,7 +47,7 @@ def test_passwords_as_postgresql_asks_for_them(postgres_url: str, method: str) -
 @pytest.mark.process
 def test_the_client_of_real_nodes_asks_and_gives_up(node_url: str) -> None:
     async def story() -> None:
-        channel = await OwnChannel.open(*parse_target(node_url).hosts[0], "defaultdb", Random(1))
+        channel = await DriverChannel.open(*parse_target(node_url).hosts[0], "defaultdb", Random(1))
         for number in range(3):
             assert (await channel.ask("SELECT $1 % 5, NULL", (number,))).rows == [(number, None)]
         with pytest.raises(ConnectionLostError, match="no answer"):

@@ -79,7 +79,7 @@ def test_a_lost_connection_is_replaced_by_the_pool_and_the_transaction_replayed(
     def insert(conn: sa.Connection) -> object:
         conn.execute(sa.insert(Account))
         if len(made) == 1:
-            made[0]._dialogue.wire._sock.shutdown(2)
+            made[0]._session.wire._sock.shutdown(2)
         return conn.scalar(sa.select(sa.func.count(Account.id)))
 
     assert run_transaction(engine, insert) == 1

@@ -42,7 +42,7 @@ def main() -> None:
             frontend.startup({"user": "root"}) + frontend.query("SELECT hex(zeroblob(100000))") * 200
         )
         flood = frontend.query("SELECT hang()") + frontend.query(" " * 100_000) * 300
-        ends = {"held up": threads.submit(lost_at, lambda: finish(held._dialogue.wire.roundtrip(flood)))}
+        ends = {"held up": threads.submit(lost_at, lambda: finish(held._session.wire.roundtrip(flood)))}
         server.call(lambda: server.sessions[0].hanging.wait())
         assert not wait(ends.values(), 1.5 * silence.SILENCE_S).done, "a live server was given up"
         assert not any(session.closed for session in server.sessions), "a live client was given up"

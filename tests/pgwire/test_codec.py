@@ -43,7 +43,7 @@ FRONTEND: list[tuple[bytes, object]] = [
 def started() -> frontend.FrontendParser:
     parser = frontend.FrontendParser()
     assert parser.feed(STARTUP) == [frontend.Startup(3, 0, {"user": "root", "database": "d"})]
-    parser.trusted()
+    parser.trust_peer()
     return parser
 
 

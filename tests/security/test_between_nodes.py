@@ -9,7 +9,7 @@ import pytest
 from tests.server.recorder import Recorder
 from txndb.client import connect
 from txndb.errors import UnavailableError
-from txndb.server.access.certificates import Mutual
+from txndb.server.access.certificates import MutualTls
 from txndb.server.peers.rpc import RpcClient
 from txndb.server.peers.transport import ServerTransport
 from txndb.tls.authority import new_authority, new_client, new_node
@@ -49,7 +49,7 @@ def test_others_are_neither_heard_nor_spoken_to(tmp_path, shown, reason):
     ring, other = Keyring(tmp_path), None
     if shown:
         other = ring.certificates()
-        other.peers = Mutual(shown(ring.authority), other.peers.roots)
+        other.peers = MutualTls(shown(ring.authority), other.peers.roots)
 
     async def story():
         async with (

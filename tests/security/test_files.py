@@ -99,10 +99,10 @@ def test_an_operators_own_chain_and_other_authorities_for_clients(certs):
     )
     caller, listener = asked.tunnel("bücher.example"), Tunnel(Certificates(certs).sql)
     for _ in range(2):
-        caller.shake(listener.owed())
-        listener.shake(caller.owed())
+        caller.handshake(listener.take_output())
+        listener.handshake(caller.take_output())
     assert listener.peer_name() == "root"
-    assert b"".join(listener.open(bytes([byte])) for byte in caller.seal(b"in pieces")) == b"in pieces"
+    assert b"".join(listener.decrypt(bytes([byte])) for byte in caller.encrypt(b"in pieces")) == b"in pieces"
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_an_operators_own_chain_and_other_authorities_for_clients(certs):
 def test_whom_a_line_fits(line, fits):
     (rule,) = parse_rules(f'local all all peer\n{line} trust # "why', "")
     for host in ("10.1.2.3", "::ffff:10.1.2.3"):
-        assert rule.fits(Client("ann", "shop", host), frozenset({"ann", "shop"})) == fits
+        assert rule.matches(Client("ann", "shop", host), frozenset({"ann", "shop"})) == fits
 
 
 @pytest.mark.parametrize(
@@ -151,7 +151,9 @@ def test_a_line_that_is_not_understood_is_an_error(line):
 def test_only_loopback_is_trusted_by_default():
     def methods(host, encrypted, secured):
         rules = default_rules(secured=secured, trust_remote=False)
-        return [rule.method for rule in rules if rule.fits(Client("root", "d", host, encrypted), frozenset())]
+        return [
+            rule.method for rule in rules if rule.matches(Client("root", "d", host, encrypted), frozenset())
+        ]
 
     assert methods("::1", False, True) == methods("127.0.0.1", False, False) == ["trust"]
     assert methods("10.0.0.1", False, True) == methods("10.0.0.1", False, False) == []

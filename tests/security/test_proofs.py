@@ -57,7 +57,9 @@ def test_many_connections_get_no_more_verdicts_than_one():
         brake = LoginThrottle()
         tries = [("a", "ann", False)] * 5 + [("a", "ann", True), ("a", "bob", True), ("b", "ann", True)]
         tries += [("c", str(number), False) for number in range(21)]
-        tasks = [asyncio.create_task(brake.hold(host, user, right=right)) for host, user, right in tries]
+        tasks = [
+            asyncio.create_task(brake.wait_for_turn(host, user, correct=right)) for host, user, right in tries
+        ]
         await asyncio.sleep(0)
         return [number for number, task in enumerate(tasks) if not task.done()]
 

@@ -28,7 +28,7 @@ class FakeClient:
         if self.failures:
             raise StatementError(self.failures.pop(0), "told to")
 
-    def give_up(self) -> None:
+    def reset(self) -> None:
         self.gave_up += 1
 
 

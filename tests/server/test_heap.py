@@ -18,11 +18,11 @@ def test_a_process_that_grew_is_looked_through(monkeypatch: pytest.MonkeyPatch) 
             self.malloc_trim = trimmed.append
 
     async def run() -> None:
-        monkeypatch.setattr(heap, "LOOK_EVERY_S", 0)
+        monkeypatch.setattr(heap, "TRIM_INTERVAL_S", 0)
         monkeypatch.setattr(heap, "resident_bytes", lambda: next(sizes))
         monkeypatch.setattr(heap.ctypes, "CDLL", Library)
         with pytest.raises(RuntimeError):  # the sizes are used up
-            await heap.give_back()
+            await heap.trim_heap()
 
     asyncio.run(run())
     assert trimmed == [0]

@@ -158,8 +158,8 @@ def test_room_that_the_files_beside_may_need_is_not_free(tmp_path: Path) -> None
     (tmp_path / "engine").mkdir()
     (tmp_path / "engine" / "1.sst").write_bytes(bytes(50_000_000))
     alone = OsDisk(str(tmp_path / "log")).free_bytes()
-    beside = OsDisk(str(tmp_path / "log"), beside=str(tmp_path / "engine")).free_bytes()
-    assert 40_000_000 < alone - beside < 60_000_000
+    reserve_for = OsDisk(str(tmp_path / "log"), reserve_for=str(tmp_path / "engine")).free_bytes()
+    assert 40_000_000 < alone - reserve_for < 60_000_000
 
 
 def test_a_write_that_was_cut_short_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,7 +186,7 @@ def test_the_files_beside_are_not_counted_for_every_flush(tmp_path, monkeypatch)
     listed, scandir, now_s = [], os.scandir, 0.0
     monkeypatch.setattr(os, "scandir", lambda path: listed.append(path) or scandir(path))
     monkeypatch.setattr("time.monotonic", lambda: now_s)
-    disk = OsDisk(str(tmp_path / "log"), beside=str(tmp_path))
+    disk = OsDisk(str(tmp_path / "log"), reserve_for=str(tmp_path))
     for _ in range(100):
         disk.free_bytes()
     assert len(listed) == 1

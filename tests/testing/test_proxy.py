@@ -18,7 +18,7 @@ def test_nothing_overtakes_when_a_delay_ends():
 
     with socket.create_server(("127.0.0.1", 0)) as node, closing(LateOnce(dict)) as proxy:
         node.settimeout(20)
-        door = "127.0.0.1", proxy.open_door(1, node.getsockname())
+        door = "127.0.0.1", proxy.listen_for_peers(1, node.getsockname())
         with socket.create_connection(door, 20) as caller, node.accept()[0] as called:
             called.settimeout(20)
             caller.sendall(b"1")

@@ -8,13 +8,13 @@ from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Mapping
 from typing import Self, TypeVar
 
 from txndb.aio.cursor import Cursor
-from txndb.aio.waiting import Suspending
+from txndb.aio.waiting import AsyncioWaiter
 from txndb.client.connection import ConnectionState
 from txndb.client.dial import APPLICATION_NAME
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ProtocolSession, read_arguments
 from txndb.client.waiting import Steps
-from txndb.client.wire import Answer, chunks_of
+from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
 
 T = TypeVar("T")
@@ -23,8 +23,8 @@ T = TypeVar("T")
 class Connection(ConnectionState):
     """A connection that `connect` returns. Its methods work like those of `txndb.Connection`."""
 
-    def __init__(self, dialogue: ProtocolSession) -> None:
-        super().__init__(dialogue)
+    def __init__(self, session: ProtocolSession) -> None:
+        super().__init__(session)
         self._lock = asyncio.Lock()
 
     async def in_turn(self, steps: Steps[T]) -> T:
@@ -43,50 +43,50 @@ class Connection(ConnectionState):
         return await self.cursor().execute(sql, parameters)
 
     async def commit(self) -> None:
-        await self.in_turn(self._dialogue.commit())
+        await self.in_turn(self._session.commit())
 
     async def rollback(self) -> None:
-        await self.in_turn(self._dialogue.rollback())
+        await self.in_turn(self._session.rollback())
 
     async def close(self) -> None:
-        await self._dialogue.close()
+        await self._session.close()
 
     async def cancel(self) -> None:
-        await self._dialogue.cancel()
+        await self._session.cancel()
 
     async def clone(self, *, database: str = "", user: str = "") -> Connection:
-        return Connection(await self._dialogue.clone(database, user))
+        return Connection(await self._session.clone(database, user))
 
     async def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
-        return await self.in_turn(self._dialogue.notifications(timeout))
+        return await self.in_turn(self._session.notifications(timeout))
 
     async def __aenter__(self) -> Self:
         self.must_be_open()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await self.in_turn(self._dialogue.end(commit=kind is None))
+        await self.in_turn(self._session.end(commit=kind is None))
 
-    async def run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
-        return await self.in_turn(self._dialogue.run(sql, parameters))
+    async def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
+        return await self.in_turn(self._session.run(sql, parameters))
 
-    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
-        return await self.in_turn(self._dialogue.run_many(sql, rows))
+    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
+        return await self.in_turn(self._session.run_many(sql, rows))
 
     async def copy_in(self, sql: str, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> str:
         if isinstance(chunks, AsyncIterable):
             left = aiter(chunks)
-            return await self.in_turn(self._dialogue.copy_in(sql, lambda: anext(left, None)))
-        return await self.in_turn(self._dialogue.copy_in(sql, chunks_of(chunks)))
+            return await self.in_turn(self._session.copy_in(sql, lambda: anext(left, None)))
+        return await self.in_turn(self._session.copy_in(sql, chunks_of(chunks)))
 
     async def copy_out(self, sql: str) -> AsyncGenerator[bytes, None]:
         # The lock is released between chunks, or a reader that stops early would deadlock with itself.
-        copy = await self.in_turn(self._dialogue.begin_copy_out(sql))
+        copy = await self.in_turn(self._session.begin_copy_out(sql))
         try:
-            while (data := await self.in_turn(self._dialogue.copied(copy))) is not None:
+            while (data := await self.in_turn(self._session.read_copy_chunk(copy))) is not None:
                 yield data
         finally:
-            await self.in_turn(self._dialogue.end_copy_out(copy))
+            await self.in_turn(self._session.end_copy_out(copy))
 
 
 async def connect(
@@ -101,7 +101,7 @@ async def connect(
     options: Mapping[str, str] | None = None,
 ) -> Connection:
     """Open a connection, as `txndb.connect` does."""
-    where, manner = read_arguments(
+    where, connect_options = read_arguments(
         target, paramstyle, autocommit, user, password, database, application_name, options
     )
-    return Connection(await ProtocolSession.reach(where, Suspending(), manner))
+    return Connection(await ProtocolSession.connect(where, AsyncioWaiter(), connect_options))

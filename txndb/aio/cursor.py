@@ -6,21 +6,21 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Protocol, Self
 
 from txndb.client.placeholders import Parameters, call_of
-from txndb.client.results import Owner, Results, Row
-from txndb.client.wire import Answer
+from txndb.client.results import Results, ResultsConnection, Row
+from txndb.client.wire import RawResult
 
 
-class Runs(Owner, Protocol):
+class CursorConnection(ResultsConnection, Protocol):
     """The interface that a cursor needs from its connection."""
 
-    async def run(self, sql: str, parameters: Parameters | None) -> list[Answer]: ...
-    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]: ...
+    async def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]: ...
+    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]: ...
     async def commit(self) -> None: ...
     async def rollback(self) -> None: ...
     async def close(self) -> None: ...
 
 
-class Cursor(Results[Runs]):
+class Cursor(Results[CursorConnection]):
     """A cursor that `Connection.cursor` returns. Cursors of one connection share its transaction."""
 
     async def execute(self, sql: str, parameters: Parameters | None = None) -> Self:

@@ -9,7 +9,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from txndb.aio.connection import Connection
 from txndb.client.errors import Error
-from txndb.client.retry import ATTEMPTS_MAX, RetryPolicy, leaving, without_autocommit
+from txndb.client.retry import ATTEMPTS_MAX, RetryPolicy, suppress_if_ended, without_autocommit
 from txndb.client.waiting import Steps
 
 T = TypeVar("T")
@@ -20,7 +20,7 @@ async def run_transaction(
     conn: Connection, fn: Callable[[Connection], Awaitable[T]], *, attempts: int = ATTEMPTS_MAX
 ) -> T:
     """Await `fn(conn)` in a transaction and commit it, as `txndb.run_transaction` does."""
-    replays = RetryPolicy(attempts)
+    retries = RetryPolicy(attempts)
     with without_autocommit(conn):
         while True:
             try:
@@ -28,12 +28,12 @@ async def run_transaction(
                 await conn.commit()
                 return outcome
             except Error as error:
-                if not replays.allow(error):
+                if not retries.allow(error):
                     raise
             finally:
-                with leaving(conn):
+                with suppress_if_ended(conn):
                     await conn.rollback()
-            await asyncio.sleep(replays.pause_s())
+            await asyncio.sleep(retries.pause_s())
 
 
 def transaction(

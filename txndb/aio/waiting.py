@@ -47,7 +47,7 @@ class _Wait:
             self.events.set_result(events)
 
 
-class Suspending:
+class AsyncioWaiter:
     """The `Waiter` that suspends an asyncio task."""
 
     blocks = False

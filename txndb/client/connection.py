@@ -16,7 +16,7 @@ from txndb.client.loading import Loaders
 from txndb.client.placeholders import Parameters
 from txndb.client.protocol_session import ConnectOptions, ProtocolSession, read_arguments
 from txndb.client.waiting import BLOCKING, Steps, finish
-from txndb.client.wire import Answer, chunks_of
+from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire.backend import NotificationResponse
 
 T = TypeVar("T")
@@ -36,36 +36,36 @@ class ConnectionState:
     ProgrammingError = errors.ProgrammingError
     NotSupportedError = errors.NotSupportedError
 
-    def __init__(self, dialogue: ProtocolSession) -> None:
-        self._dialogue = dialogue
+    def __init__(self, session: ProtocolSession) -> None:
+        self._session = session
         self.replaying = threading.Lock()
         """`run_transaction` holds this lock while it runs."""
 
     @property
     def closed(self) -> bool:
         """Whether `close` was called."""
-        return self._dialogue.closed
+        return self._session.closed
 
     @property
     def autocommit(self) -> bool:
         """Whether each statement commits on its own."""
-        return self._dialogue.autocommit
+        return self._session.autocommit
 
     @autocommit.setter
     def autocommit(self, value: bool) -> None:
         if self.in_transaction:
             raise ProgrammingError("autocommit cannot change inside a transaction")
-        self._dialogue.autocommit = value
+        self._session.autocommit = value
 
     @property
     def status(self) -> str:
         """The transaction status: "I" idle, "T" in a transaction, "E" in a failed one."""
-        return self._dialogue.status
+        return self._session.status
 
     @property
     def lost(self) -> bool:
         """Whether the server was lost in the middle of a transaction. `rollback` clears this state."""
-        return self._dialogue.lost
+        return self._session.lost
 
     @property
     def in_transaction(self) -> bool:
@@ -75,27 +75,27 @@ class ConnectionState:
     @property
     def where(self) -> str:
         """The current server, as user@host:port/database or user@embedded/database."""
-        return self._dialogue.dialer.where
+        return self._session.dialer.where
 
     @property
     def parameters(self) -> dict[str, str]:
         """The server's reported parameters."""
-        return dict(self._dialogue.wire.parameters)
+        return dict(self._session.wire.parameters)
 
     @property
     def notices(self) -> list[str]:
         """The server's notices since the last access, each as "SEVERITY:  text"."""
-        kept, self._dialogue.wire.notices = self._dialogue.wire.notices, []
-        return [f"{fields.get('S', 'NOTICE')}:  {fields.get('M', '')}" for fields in kept]
+        pending, self._session.wire.notices = self._session.wire.notices, []
+        return [f"{fields.get('S', 'NOTICE')}:  {fields.get('M', '')}" for fields in pending]
 
     @property
     def loaders(self) -> Loaders:
         """The converters from result values to Python values for this connection."""
-        return self._dialogue.loaders
+        return self._session.loaders
 
     def must_be_open(self) -> None:
         """Raise `InterfaceError` if `close` was called."""
-        self._dialogue.must_be_open()
+        self._session.must_be_open()
 
 
 class Connection(ConnectionState):
@@ -137,27 +137,27 @@ class Connection(ConnectionState):
 
         SQLSTATE 08007 when the answer to COMMIT was lost: whether it committed is unknown.
         """
-        self._in_turn(self._dialogue.commit())
+        self._in_turn(self._session.commit())
 
     def rollback(self) -> None:
         """Roll back the open transaction; a COPY … TO STDOUT that is half read ends with it."""
-        self._in_turn(self._dialogue.rollback())
+        self._in_turn(self._session.rollback())
 
     def close(self) -> None:
         """Close the connection and roll back an open transaction. After that, any call but `close` is an error."""
-        finish(self._dialogue.close())
+        finish(self._session.close())
 
     def cancel(self) -> None:
         """Cancel the running statement with 57014. Call this from another thread."""
-        finish(self._dialogue.cancel())
+        finish(self._session.cancel())
 
     def clone(self, *, database: str = "", user: str = "") -> Connection:
         """Open another connection to the same cluster or embedded node, by default with the same database and user."""
-        return Connection(finish(self._dialogue.clone(database, user)))
+        return Connection(finish(self._session.clone(database, user)))
 
     def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
         """Return the notifications since the last call, waiting `timeout` seconds (None: forever) for the first."""
-        return self._in_turn(self._dialogue.notifications(timeout))
+        return self._in_turn(self._session.notifications(timeout))
 
     def __enter__(self) -> Self:
         self.must_be_open()
@@ -167,29 +167,29 @@ class Connection(ConnectionState):
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Commit, or roll back after an exception, and close."""
-        self._in_turn(self._dialogue.end(commit=kind is None))
+        self._in_turn(self._session.end(commit=kind is None))
 
-    def run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
+    def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
         """Run a statement (or several, if there are no parameters) and return all raw results. Cursors use this."""
-        return self._in_turn(self._dialogue.run(sql, parameters))
+        return self._in_turn(self._session.run(sql, parameters))
 
-    def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
+    def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
         """Run a statement atomically for all rows of parameters, and commit if autocommit is on."""
-        return self._in_turn(self._dialogue.run_many(sql, rows))
+        return self._in_turn(self._session.run_many(sql, rows))
 
     def copy_in(self, sql: str, chunks: Iterable[bytes]) -> str:
         """Run COPY … FROM STDIN with the chunks as its data, and return the command tag."""
-        return self._in_turn(self._dialogue.copy_in(sql, chunks_of(chunks)))
+        return self._in_turn(self._session.copy_in(sql, chunks_of(chunks)))
 
     def copy_out(self, sql: str) -> Iterator[bytes]:
         """Run COPY … TO STDOUT and yield its data in chunks."""
         with self._lock:
-            copy = finish(self._dialogue.begin_copy_out(sql))
+            copy = finish(self._session.begin_copy_out(sql))
             try:
-                while (data := finish(self._dialogue.copied(copy))) is not None:
+                while (data := finish(self._session.read_copy_chunk(copy))) is not None:
                     yield data
             finally:
-                finish(self._dialogue.end_copy_out(copy))
+                finish(self._session.end_copy_out(copy))
 
 
 def connect(
@@ -209,7 +209,7 @@ def connect(
     embedded database in that directory; or `txndb://[user@]host[:port][,host[:port]…]/database` for a cluster, where
     the next host takes over when one fails. `options` are session parameters, such as {"statement_timeout": "5s"}.
     """
-    where, manner = read_arguments(
+    where, connect_options = read_arguments(
         target, paramstyle, autocommit, user, password, database, application_name, options
     )
-    return Connection(finish(ProtocolSession.reach(where, BLOCKING, manner)))
+    return Connection(finish(ProtocolSession.connect(where, BLOCKING, connect_options)))

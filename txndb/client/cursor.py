@@ -7,21 +7,21 @@ from types import TracebackType
 from typing import Any, Protocol, Self
 
 from txndb.client.placeholders import Parameters, call_of
-from txndb.client.results import Owner, Results, Row
-from txndb.client.wire import Answer
+from txndb.client.results import Results, ResultsConnection, Row
+from txndb.client.wire import RawResult
 
 
-class Runs(Owner, Protocol):
+class CursorConnection(ResultsConnection, Protocol):
     """The interface that a cursor needs from its connection."""
 
-    def run(self, sql: str, parameters: Parameters | None) -> list[Answer]: ...
-    def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]: ...
+    def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]: ...
+    def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]: ...
     def commit(self) -> None: ...
     def rollback(self) -> None: ...
     def close(self) -> None: ...
 
 
-class Cursor(Results[Runs]):
+class Cursor(Results[CursorConnection]):
     """A cursor that `Connection.cursor` returns. Cursors of one connection share its transaction."""
 
     def execute(self, sql: str, parameters: Parameters | None = None) -> Self:

@@ -57,7 +57,7 @@ def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
     return made
 
 
-def _open_carrier(index: int, target: Target, encrypted: bool) -> Transport:
+def _open_transport(index: int, target: Target, encrypted: bool) -> Transport:
     host = target.hosts[index][0]
     name = (target.names and target.names[index]) or host
     with ExitStack() as on_failure:
@@ -145,12 +145,12 @@ class TcpDialer:
 
     async def _log_in(self, index: int, encrypted: bool, settings: dict[str, str], waiter: Waiter) -> Wire:
         target, host = self._target, self._target.hosts[index]
-        carrier = await waiter.call(lambda: _open_carrier(index, target, encrypted), Transport.close)
+        transport = await waiter.call(lambda: _open_transport(index, target, encrypted), Transport.close)
         wire = Wire(
-            carrier.sock,
-            lambda: _open_carrier(index, target, carrier.tunnel is not None),
+            transport.sock,
+            lambda: _open_transport(index, target, transport.tunnel is not None),
             waiter,
-            tunnel=carrier.tunnel,
+            tunnel=transport.tunnel,
         )
         parameters = {"database": target.database, **settings}
         await wire.start(target.user, target.password, parameters, target.protection.channel_binding)
@@ -159,12 +159,12 @@ class TcpDialer:
             raise lost(
                 f"{host[0]}:{host[1]} does not meet target_session_attrs={target.session_attrs}", "08001"
             )
-        carrier.sock.settimeout(None)
+        transport.sock.settimeout(None)
         return wire
 
     def share(self, database: str = "", user: str = "") -> TcpDialer:
         """Return a dialer for another connection to the same cluster."""
-        made = TcpDialer(self._target.entered_as(database, user))
+        made = TcpDialer(self._target.with_login(database, user))
         if not self._target.shuffled:
             made._first = self._first
         return made
@@ -173,7 +173,7 @@ class TcpDialer:
         """Do nothing, because this dialer holds no resources."""
 
 
-class _Shared:
+class _SharedNode:
     """One embedded node and how many connections use it."""
 
     def __init__(self, node: EmbeddedNode, path: str | None) -> None:
@@ -186,22 +186,22 @@ class EmbeddedDialer:
     """A dialer for a node inside this process."""
 
     # This table is process-wide because a process locks a directory once, so its node must be shared.
-    _open_paths: Final[dict[str, _Shared]] = {}
+    _open_paths: Final[dict[str, _SharedNode]] = {}
     _lock: Final = threading.Lock()
 
-    def __init__(self, target: Target, shared: _Shared | None = None) -> None:
+    def __init__(self, target: Target, shared: _SharedNode | None = None) -> None:
         self._target = target
         with self._lock:
-            self._shared: _Shared | None = shared or self._find(target.path)
+            self._shared: _SharedNode | None = shared or self._find(target.path)
             self._shared.users += 1
 
-    def _find(self, path: str | None) -> _Shared:
+    def _find(self, path: str | None) -> _SharedNode:
         found = self._open_paths.get(path) if path is not None else None
         if found is None:
             from txndb.server.embedded import open_embedded
 
             try:
-                found = _Shared(open_embedded(path), path)
+                found = _SharedNode(open_embedded(path), path)
             except TxndbError as error:
                 raise from_node(error) from error
             if path is not None:
@@ -230,7 +230,7 @@ class EmbeddedDialer:
 
     def share(self, database: str = "", user: str = "") -> EmbeddedDialer:
         """Return a dialer for another connection to the same node."""
-        return EmbeddedDialer(self._target.entered_as(database, user), self._shared)
+        return EmbeddedDialer(self._target.with_login(database, user), self._shared)
 
     def close(self) -> None:
         """Release the node, and stop it if no other connection uses it."""

@@ -45,7 +45,7 @@ _REFUSED: Final = (
 KEYWORDS: Final = frozenset((*_NUMBERS, *_TEXTS, *_CHOICES, *_WITHOUT_EFFECT, *_REFUSED))
 
 
-def must_be_honoured(name: str, value: str) -> None:
+def check_parameter(name: str, value: str) -> None:
     """Raise `InterfaceError` if a parameter is invalid or asks for something that the driver does not support."""
     if name in _REFUSED:
         raise InterfaceError(f"the connection parameter {name} is not supported")

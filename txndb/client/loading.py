@@ -16,7 +16,7 @@ from uuid import UUID
 
 from txndb.client.errors import DataError, Error, InterfaceError
 from txndb.client.oids import ARRAY_OF, FIRST_DEFINED_OID, RANGES
-from txndb.client.wire import Answer
+from txndb.client.wire import RawResult
 from txndb.client.wrapped import Multirange, Range
 
 Load = Callable[[bytes], Any]
@@ -181,7 +181,7 @@ class Loaders:
         self._known[type_oid] = load
         self._known |= {array: load_array(load) for array, oid in self._elements.items() if oid == type_oid}
 
-    def unknown_in(self, answer: Answer) -> list[int]:
+    def unknown_in(self, answer: RawResult) -> list[int]:
         """Return the result's types that must be looked up: those that are unknown and whose text may be an array."""
         return [
             column.type_oid
@@ -190,7 +190,7 @@ class Loaders:
             and any((row[at] or b"").endswith(b"}") for row in answer.rows)
         ]
 
-    async def learn(self, oids: list[int], ask: Callable[[str], Awaitable[Answer]]) -> None:
+    async def learn(self, oids: list[int], ask: Callable[[str], Awaitable[RawResult]]) -> None:
         """Look up in the catalog which of the types are arrays, and their element types."""
 
         async def number(column: str, oid: int, condition: str = "true") -> int:

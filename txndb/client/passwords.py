@@ -38,13 +38,15 @@ class Login:
         self._nonce = b64encode(secrets.token_bytes(18))
         self._first = b"n=,r=" + self._nonce
         self._confirmed = False
-        self._owed = b""
+        self._server_signature = b""
         """The signature that the server must send to prove that it knows the password too."""
 
     def answer(self, code: int, data: bytes) -> bytes | None:
         """The body of the reply to an Authentication message, if it needs one."""
         if code == _SASL_FINAL:
-            self._confirmed = bool(self._owed) and hmac.compare_digest(data, self._owed)
+            self._confirmed = bool(self._server_signature) and hmac.compare_digest(
+                data, self._server_signature
+            )
         if code in (_OK, _SASL_FINAL):
             self.must_be_complete()
             return None
@@ -95,10 +97,10 @@ class Login:
             secret = saslprep(self._password).encode()
         salted = hashlib.pbkdf2_hmac("sha256", secret, b64decode(salt), int(rounds))
         final = b"c=%b,r=%b" % (b64encode(self._binding), nonce)
-        said = b",".join((self._first, challenge, final))
+        auth_message = b",".join((self._first, challenge, final))
         key = hmac.digest(salted, b"Client Key", "sha256")
-        signature = hmac.digest(hashlib.sha256(key).digest(), said, "sha256")
-        self._owed = b"v=" + b64encode(
-            hmac.digest(hmac.digest(salted, b"Server Key", "sha256"), said, "sha256")
+        signature = hmac.digest(hashlib.sha256(key).digest(), auth_message, "sha256")
+        self._server_signature = b"v=" + b64encode(
+            hmac.digest(hmac.digest(salted, b"Server Key", "sha256"), auth_message, "sha256")
         )
         return final + b",p=" + b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True)))

@@ -31,7 +31,7 @@ from txndb.client.prepared import PreparedStatements
 from txndb.client.target import Target, parse_target
 from txndb.client.values import BYTEA_OID, adapt, text_bytes
 from txndb.client.waiting import Waiter
-from txndb.client.wire import Answer, NextChunk, Wire
+from txndb.client.wire import NextChunk, RawResult, Wire
 from txndb.pgwire import frontend
 from txndb.pgwire.backend import NotificationResponse
 
@@ -77,30 +77,32 @@ def read_arguments(
 class ProtocolSession:
     """The transaction and statement logic of one connection, as the module's docstring specifies."""
 
-    def __init__(self, dialer: Dialer, waiter: Waiter, manner: ConnectOptions, wire: Wire) -> None:
+    def __init__(self, dialer: Dialer, waiter: Waiter, connect_options: ConnectOptions, wire: Wire) -> None:
         self.dialer = dialer
         self.wire = wire
-        self.autocommit = manner.autocommit
+        self.autocommit = connect_options.autocommit
         self.closed = False
         self.lost = False
         self.reconnects = True
         self.loaders = Loaders()
         self._waiter = waiter
-        self._manner = manner
+        self._options = connect_options
         self._statements = PreparedStatements()
         self._begin_message = _BEGIN
 
     @staticmethod
-    async def reach(target: Target, waiter: Waiter, manner: ConnectOptions) -> ProtocolSession:
+    async def connect(target: Target, waiter: Waiter, connect_options: ConnectOptions) -> ProtocolSession:
         """Open a session to a target, starting its node if it is embedded."""
         dialer = await waiter.call(lambda: dialer_for(target), lambda unused: unused.close())
-        return await ProtocolSession.open(dialer, waiter, manner)
+        return await ProtocolSession.open(dialer, waiter, connect_options)
 
     @staticmethod
-    async def open(dialer: Dialer, waiter: Waiter, manner: ConnectOptions) -> ProtocolSession:
+    async def open(dialer: Dialer, waiter: Waiter, connect_options: ConnectOptions) -> ProtocolSession:
         """Open a session through a dialer, which the session owns from now on."""
         try:
-            return ProtocolSession(dialer, waiter, manner, await dialer.open(manner.settings, waiter))
+            return ProtocolSession(
+                dialer, waiter, connect_options, await dialer.open(connect_options.settings, waiter)
+            )
         except BaseException:
             await waiter.call(dialer.close, lambda _: None)
             raise
@@ -109,8 +111,8 @@ class ProtocolSession:
         """Open another session to the same cluster or embedded node."""
         self.must_be_open()
         text_bytes(database + user)
-        manner = msgspec.structs.replace(self._manner, autocommit=self.autocommit)
-        return await ProtocolSession.open(self.dialer.share(database, user), self._waiter, manner)
+        connect_options = msgspec.structs.replace(self._options, autocommit=self.autocommit)
+        return await ProtocolSession.open(self.dialer.share(database, user), self._waiter, connect_options)
 
     async def close(self, waiter: Waiter | None = None) -> None:
         """Close the session. `waiter`, if given, replaces the usual one for the wait until an embedded node stops."""
@@ -140,7 +142,7 @@ class ProtocolSession:
         """Return the pending notifications. A lost connection is not replaced, because a new one would not LISTEN."""
         self.must_be_open()
         wire = self.wire
-        with self._noting_loss(wire, self.status != "I"):
+        with self._track_loss(wire, self.status != "I"):
             await wire.await_notification(timeout_s)
         arrived, wire.notifications = wire.notifications, []
         return arrived
@@ -188,7 +190,7 @@ class ProtocolSession:
             try:
                 await self.wire.roundtrip(_ROLLBACK)
             except errors.OperationalError:
-                if not (self.wire.closed and self.reconnects):  # Otherwise the lost connection has rolled back.
+                if not (self.wire.closed and self.reconnects):  # else the loss has rolled back
                     raise
 
     def must_be_open(self) -> None:
@@ -209,12 +211,12 @@ class ProtocolSession:
             if not self.reconnects:
                 raise errors.lost("the server closed the connection")
             self._statements = PreparedStatements()
-            wire = self.wire = await self.dialer.open(self._manner.settings, self._waiter)
+            wire = self.wire = await self.dialer.open(self._options.settings, self._waiter)
             if self.closed:  # closed while reconnecting
                 wire.close()
         return wire
 
-    async def _talk(self, wire: Wire, request: bytes, extra: int) -> list[Answer]:
+    async def _roundtrip(self, wire: Wire, request: bytes, extra: int) -> list[RawResult]:
         """Make one round trip, and drop the first `extra` results, which belong to a prepended BEGIN."""
         inside = extra > 0 or wire.status != "I"
         try:
@@ -229,7 +231,7 @@ class ProtocolSession:
             return b"", 0
         return self._begin_message, 1
 
-    async def run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
+    async def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
         """Run a statement (or several, if there are no parameters) and return all raw results.
 
         As `commit` does, raise 08007 if the response to a COMMIT among them was lost.
@@ -253,8 +255,8 @@ class ProtocolSession:
         return answers
 
     async def _learn_types(self, oids: list[int]) -> None:
-        async def ask(sql: str) -> Answer:
-            return (await self._talk(self.wire, frontend.query(sql), 0))[0]
+        async def ask(sql: str) -> RawResult:
+            return (await self._roundtrip(self.wire, frontend.query(sql), 0))[0]
 
         try:
             await self.loaders.learn(oids, ask)
@@ -263,18 +265,18 @@ class ProtocolSession:
                 raise
             self.loaders.fail(oids, error)  # the statement has committed, and must not seem to have failed
 
-    async def _run(self, sql: str, parameters: Parameters | None) -> list[Answer]:
+    async def _run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
         wire = await self._ready_wire()
         begin, extra = self._begin(wire)
         if parameters is None:
-            return await self._talk(wire, begin + frontend.query(sql), extra)
-        text, values = place(sql, self._manner.paramstyle, parameters)
+            return await self._roundtrip(wire, begin + frontend.query(sql), extra)
+        text, values = place(sql, self._options.paramstyle, parameters)
         adapted = [adapt(value) for value in values]
         key = (text, tuple([oid for oid, _ in adapted]))
         idle = wire.status == "I"
         name, prefix = self._statements.use(key)
         try:
-            return await self._talk(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
+            return await self._roundtrip(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
         except DatabaseError as error:
             stale = error.sqlstate in _STALE and bool(name) and not prefix
             if name and (stale or prefix):
@@ -283,11 +285,11 @@ class ProtocolSession:
                 raise
             # Invariant 4: the prepared statement is gone or stale on the server, and nothing ran.
             if wire.status != "I":
-                await self._talk(wire, _ROLLBACK, 0)
+                await self._roundtrip(wire, _ROLLBACK, 0)
             name, prefix = self._statements.use(key)
-            return await self._talk(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
+            return await self._roundtrip(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
 
-    async def _run_batches(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
+    async def _run_batches(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
         """Run a statement for many rows: prepare it once, bind it per row, and send batches of BATCH_ROWS rows.
 
         The rows are atomic: with autocommit, more than one batch gets its own transaction.
@@ -296,16 +298,16 @@ class ProtocolSession:
         wire = await self._ready_wire()
         own = self.autocommit and wire.status == "I"
         begin, extra = self._begin(wire)
-        answers: list[Answer] = []
+        answers: list[RawResult] = []
         batch: list[bytes] = []
         parsed: tuple[int, ...] = ()
         for row in rows:
-            text, values = place(sql, self._manner.paramstyle, row)
+            text, values = place(sql, self._options.paramstyle, row)
             adapted = [adapt(value) for value in values]
             if len(batch) == BATCH_ROWS:
                 if own and not answers:
                     begin, extra = _BEGIN, 1
-                answers += await self._talk(wire, begin + b"".join(batch) + frontend.SYNC, extra)
+                answers += await self._roundtrip(wire, begin + b"".join(batch) + frontend.SYNC, extra)
                 begin, extra = self._begin(wire)
                 batch = []
             oids = tuple([oid for oid, _ in adapted])
@@ -313,10 +315,10 @@ class ProtocolSession:
             parsed = oids
             batch.append(parse + _bind("", adapted) + _RUN_MANY)
         if batch:
-            answers += await self._talk(wire, begin + b"".join(batch) + frontend.SYNC, extra)
+            answers += await self._roundtrip(wire, begin + b"".join(batch) + frontend.SYNC, extra)
         return answers
 
-    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[Answer]:
+    async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
         """Run a statement atomically for all rows of parameters, and commit if autocommit is on."""
         outside = self.status == "I"
         try:
@@ -332,7 +334,7 @@ class ProtocolSession:
     # COPY
 
     @contextlib.contextmanager
-    def _noting_loss(self, wire: Wire, inside: bool) -> Iterator[None]:
+    def _track_loss(self, wire: Wire, inside: bool) -> Iterator[None]:
         """If the connection is lost in the block while `inside` a transaction, mark that transaction as lost."""
         try:
             yield
@@ -344,31 +346,31 @@ class ProtocolSession:
         text_bytes(sql)
         wire = await self._ready_wire()
         if not self.autocommit and wire.status == "I":
-            with self._noting_loss(wire, True):
+            with self._track_loss(wire, True):
                 await wire.roundtrip(self._begin_message)
         return wire
 
     async def copy_in(self, sql: str, next_chunk: NextChunk) -> str:
         """Run COPY … FROM STDIN and return the command tag."""
         wire = await self._ready_for_copy(sql)
-        with self._noting_loss(wire, wire.status != "I"):
+        with self._track_loss(wire, wire.status != "I"):
             return (await wire.copy_in(frontend.query(sql), next_chunk)).tag
 
     async def begin_copy_out(self, sql: str) -> object:
         """Start COPY … TO STDOUT. Return a handle for `read_copy_chunk` and for `end_copy_out`, which must follow."""
         wire = await self._ready_for_copy(sql)
-        with self._noting_loss(wire, wire.status != "I"):
+        with self._track_loss(wire, wire.status != "I"):
             return await wire.begin_copy_out(frontend.query(sql))
 
-    async def copied(self, copy: object) -> bytes | None:
+    async def read_copy_chunk(self, copy: object) -> bytes | None:
         """Return the next chunk of a COPY's data, or None at the end."""
-        return await self.wire.copied(copy)
+        return await self.wire.read_copy_chunk(copy)
 
     async def end_copy_out(self, copy: object) -> None:
         """Cancel a COPY that is half read. For an abandoned one, garbage collection may call this much later."""
         wire = self.wire
         if wire.is_copying(copy):
-            with self._noting_loss(wire, wire.status != "I"):
+            with self._track_loss(wire, wire.status != "I"):
                 await wire.end_copy()
 
 

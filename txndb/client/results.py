@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from txndb.client import dataframes
 from txndb.client.errors import InterfaceError, ProgrammingError
 from txndb.client.loading import Loaders, precision_and_scale
-from txndb.client.wire import Answer
+from txndb.client.wire import RawResult
 from txndb.pgwire.backend import Column
 
 Row = tuple[Any, ...]
@@ -17,7 +17,7 @@ Description = tuple[tuple[str, int, None, int | None, int | None, int | None, No
 _COUNTED: Final = frozenset(("INSERT", "UPDATE", "DELETE", "SELECT", "COPY", "FETCH", "MOVE", "MERGE"))
 
 
-class Owner(Protocol):
+class ResultsConnection(Protocol):
     """The interface that a cursor's results need from its connection."""
 
     @property
@@ -25,7 +25,7 @@ class Owner(Protocol):
     def must_be_open(self) -> None: ...
 
 
-C = TypeVar("C", bound=Owner)
+C = TypeVar("C", bound=ResultsConnection)
 
 
 class Results(Generic[C]):
@@ -33,7 +33,7 @@ class Results(Generic[C]):
 
     def __init__(self, connection: C) -> None:
         self._connection: C | None = connection
-        self._answers: list[Answer] = []
+        self._answers: list[RawResult] = []
         self._columns: tuple[Column, ...] | None = None
         self._loaders: list[Callable[[bytes], Any]] = []
         self._rows: list[list[bytes | None]] = []
@@ -114,11 +114,11 @@ class Results(Generic[C]):
         else:
             self._rowcount = _count(answer.tag)
 
-    def _hold(self, answers: list[Answer]) -> None:
+    def _hold(self, answers: list[RawResult]) -> None:
         self._answers = answers
         self._next_answer()
 
-    def _hold_counts(self, answers: list[Answer]) -> None:
+    def _hold_counts(self, answers: list[RawResult]) -> None:
         counts = [_count(answer.tag) for answer in answers]
         self._rowcount = sum(counts) if counts and min(counts) >= 0 else (-1 if counts else 0)
         self._tag = answers[-1].tag if answers else ""

@@ -63,7 +63,7 @@ def without_autocommit(conn: ConnectionState) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def leaving(conn: ConnectionState) -> Iterator[None]:
+def suppress_if_ended(conn: ConnectionState) -> Iterator[None]:
     """Suppress a rollback's error if the transaction has ended anyway, as when the connection was lost."""
     try:
         yield
@@ -78,7 +78,7 @@ def run_transaction(conn: Connection, fn: Callable[[Connection], T], *, attempts
     `fn` must not commit. It may be called several times, and its effects outside the database happen each time. Any
     other exception rolls back and propagates, as does the last retryable error after `attempts` attempts.
     """
-    replays = RetryPolicy(attempts)
+    retries = RetryPolicy(attempts)
     with without_autocommit(conn):
         while True:
             try:
@@ -86,12 +86,12 @@ def run_transaction(conn: Connection, fn: Callable[[Connection], T], *, attempts
                 conn.commit()
                 return outcome
             except Error as error:
-                if not replays.allow(error):
+                if not retries.allow(error):
                     raise
             finally:
-                with leaving(conn):
+                with suppress_if_ended(conn):
                     conn.rollback()
-            time.sleep(replays.pause_s())
+            time.sleep(retries.pause_s())
 
 
 def transaction(

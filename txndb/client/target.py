@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, unquote
 import msgspec
 
 from txndb.client.errors import InterfaceError
-from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, must_be_honoured
+from txndb.client.keywords import KEYWORDS, TCP_OPTIONS, check_parameter
 from txndb.client.tls_options import TlsOptions
 
 DEFAULT_PORT: Final = 7432
@@ -43,7 +43,7 @@ class Target(msgspec.Struct, frozen=True):
         """Whether the database runs in this process."""
         return not self.hosts
 
-    def entered_as(self, database: str, user: str) -> Target:
+    def with_login(self, database: str, user: str) -> Target:
         """Return this target with another database or user. An empty argument leaves its field unchanged."""
         return msgspec.structs.replace(self, database=database or self.database, user=user or self.user)
 
@@ -74,7 +74,7 @@ def _parse_url(rest: str, scheme: str) -> Target:
     pairs = parse_qsl(query, keep_blank_values=True)
     given = {name: value for name, value in pairs if name in KEYWORDS and value}
     for name, value in given.items():
-        must_be_honoured(name, value)
+        check_parameter(name, value)
     settings = [pair for pair in pairs if pair[0] not in KEYWORDS]
     if fallback := given.get("fallback_application_name"):
         settings.insert(0, ("application_name", fallback))

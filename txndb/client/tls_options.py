@@ -65,7 +65,7 @@ class TlsOptions(msgspec.Struct, frozen=True):
         )
         try:
             stamps = tuple(stamp(path) for file in files if (path := _file(*file)))
-            context = self.new_context() if self.sslcrldir else _kept_context(self, stamps)
+            context = self.new_context() if self.sslcrldir else _cached_context(self, stamps)
             return Tunnel(context, host if context.check_hostname or self.sslsni != "0" else None)
         except (FileError, ValueError) as error:
             raise InterfaceError(str(error), sqlstate="08001") from None
@@ -108,11 +108,11 @@ class TlsOptions(msgspec.Struct, frozen=True):
             key = _file(self.sslkey, "postgresql.key")
             if key is None:
                 raise FileError(f"the certificate {own} needs sslkey")
-            Identity.read(own, key, self.sslpassword).show_in(context)
+            Identity.read(own, key, self.sslpassword).load_into(context)
 
 
 @lru_cache(16)
-def _kept_context(protection: TlsOptions, stamps: object) -> ssl.SSLContext:
+def _cached_context(protection: TlsOptions, stamps: object) -> ssl.SSLContext:
     """Return a cached context, because creating one costs as much as the handshake."""
     return protection.new_context()
 

@@ -29,8 +29,8 @@ def negotiate(sock: socket.socket, protection: TlsOptions, host: str) -> Tunnel 
             raise ssl.SSLError(0, "the server answered the request for TLS with an error")
     tunnel = protection.tunnel(host)
     received = b""
-    while not tunnel.shake(received):
-        sock.sendall(tunnel.owed())
+    while not tunnel.handshake(received):
+        sock.sendall(tunnel.take_output())
         received = _receive(sock, _HANDSHAKE_BYTES)
     if direct and tunnel.session.selected_alpn_protocol() != POSTGRESQL:
         raise ConnectionError("the server speaks TLS, but not PostgreSQL's protocol")
@@ -50,7 +50,7 @@ class Transport(NamedTuple):
     tunnel: Tunnel | None = None
 
     def sealed(self, data: bytes) -> bytes:
-        return data if self.tunnel is None else self.tunnel.seal(data)
+        return data if self.tunnel is None else self.tunnel.encrypt(data)
 
     def end_point(self) -> bytes | None:
         """Return the tls-server-end-point data for channel binding, or None without TLS."""

@@ -40,7 +40,7 @@ def poll(sock: socket.socket, events: int, timeout_s: float | None) -> int:
     return sum(seen for _, seen in poller.poll(None if timeout_s is None else timeout_s * 1000))
 
 
-class Blocking:
+class BlockingWaiter:
     """The `Waiter` that blocks a thread."""
 
     blocks = True
@@ -56,7 +56,7 @@ class Blocking:
         sock.close()
 
 
-BLOCKING: Final = Blocking()
+BLOCKING: Final = BlockingWaiter()
 
 
 def finish(steps: Steps[T]) -> T:

@@ -53,7 +53,7 @@ def chunks_of(chunks: Iterable[bytes]) -> NextChunk:
     return next_chunk
 
 
-class Answer:
+class RawResult:
     """The raw result of one statement."""
 
     __slots__ = ("columns", "copy", "rows", "suspended", "tag")
@@ -80,7 +80,7 @@ class Wire:
     ) -> None:
         self._waiter = waiter
         self._sock: socket.socket | None = sock
-        self._carrier = Transport(sock, tunnel)
+        self._transport = Transport(sock, tunnel)
         self._dial = dial
         self._local = local
         self._parser = backend.BackendParser()
@@ -90,7 +90,7 @@ class Wire:
         self.notices: list[dict[str, str]] = []
         self.notifications: list[backend.NotificationResponse] = []
         self._key = (0, 0)
-        self._copying: _Reader | None = None
+        self._copying: _ResultReader | None = None
         """The reader of a running COPY … TO STDOUT. Any other request would receive that COPY's messages."""
 
     @property
@@ -103,7 +103,7 @@ class Wire:
     ) -> None:
         """Run the start-up phase, and raise the server's error if it refuses."""
         await self._send(frontend.startup({"user": user, **parameters}))
-        login = Login(user, password, self._carrier.end_point(), binding)
+        login = Login(user, password, self._transport.end_point(), binding)
         try:
             while True:
                 message = await self._next_message()
@@ -117,7 +117,7 @@ class Wire:
                 elif isinstance(message, backend.ErrorResponse):
                     raise from_fields(message.fields)
                 else:
-                    self._aside(message)
+                    self._handle_async_message(message)
         except BaseException:
             self.close()
             raise
@@ -126,7 +126,7 @@ class Wire:
         """Close the connection. The server rolls back an open transaction."""
         if self._sock is not None:
             with contextlib.suppress(OSError):
-                self._sock.send(self._carrier.sealed(frontend.TERMINATE), socket.MSG_DONTWAIT)
+                self._sock.send(self._transport.sealed(frontend.TERMINATE), socket.MSG_DONTWAIT)
             self._drop()
 
     def alive(self) -> bool:
@@ -149,9 +149,9 @@ class Wire:
 
     async def cancel(self) -> None:
         """Ask the server, over another connection, to end what runs here with 57014."""
-        carrier = await self._waiter.call(self._dial, Transport.close)
-        with carrier.sock as sock:
-            sock.sendall(carrier.sealed(frontend.cancel_request(*self._key)))
+        transport = await self._waiter.call(self._dial, Transport.close)
+        with transport.sock as sock:
+            sock.sendall(transport.sealed(frontend.cancel_request(*self._key)))
             # The server closes this connection once it has cancelled, so no later statement is hit.
             with contextlib.suppress(ConnectionError):
                 while await self._waiter.ready(sock, select.POLLIN, sock.gettimeout()):
@@ -169,8 +169,8 @@ class Wire:
         try:
             await self._send_and_read(self._sock, data)
         except OSError as error:
-            farewell = self._farewell()
-            raise farewell or lost(f"the connection was lost: {reason_of(error)}") from error
+            fatal = self._close_and_read_error()
+            raise fatal or lost(f"the connection was lost: {reason_of(error)}") from error
         except BaseException:  # A message may be half sent.
             self._drop()
             raise
@@ -178,7 +178,7 @@ class Wire:
     async def _send_and_read(self, sock: socket.socket, data: bytes) -> None:
         """Send data that may exceed the socket buffers. Read responses meanwhile, because a server that cannot write
         stops reading, and both sides would deadlock."""
-        left = memoryview(self._carrier.sealed(data))
+        left = memoryview(self._transport.sealed(data))
         while True:
             with contextlib.suppress(BlockingIOError):
                 left = left[sock.send(left, socket.MSG_DONTWAIT) :]
@@ -204,7 +204,7 @@ class Wire:
             raise ConnectionResetError(errno.ECONNRESET, "the server closed the connection")
         self._pending.extend(self._messages(data))
 
-    def _farewell(self) -> Error | None:
+    def _close_and_read_error(self) -> Error | None:
         """Close, and return the FATAL error with which the server stopped reading (such as an oversized message)."""
         with contextlib.suppress(OSError):
             while self._sock is not None and (data := self._sock.recv(RECEIVE_BYTES, socket.MSG_DONTWAIT)):
@@ -239,8 +239,8 @@ class Wire:
         raise lost("the server closed the connection")
 
     def _messages(self, data: bytes) -> list[Any]:
-        tunnel = self._carrier.tunnel
-        return self._parser.feed(data if tunnel is None else tunnel.open(data))
+        tunnel = self._transport.tunnel
+        return self._parser.feed(data if tunnel is None else tunnel.decrypt(data))
 
     async def _receive_when_ready(self, sock: socket.socket) -> bytes:
         while await self._ready(sock, select.POLLIN, sock.gettimeout()):
@@ -260,7 +260,7 @@ class Wire:
     async def await_notification(self, timeout_s: float | None) -> None:
         """Read asynchronous messages until a notification arrives or the server is silent for `timeout_s`."""
         self.must_be_free()
-        reader = _Reader(self)
+        reader = _ResultReader(self)
         while True:
             while self._pending:
                 reader.take(self._pending.popleft())
@@ -268,7 +268,7 @@ class Wire:
                 return
             self._pending.extend(await self._receive())
 
-    def _aside(self, message: Any) -> None:
+    def _handle_async_message(self, message: Any) -> None:
         """Handle a message that may arrive at any time."""
         if isinstance(message, backend.ParameterStatus):
             self.parameters[message.name] = message.value
@@ -282,13 +282,13 @@ class Wire:
             self._drop()
             raise InternalError(f"the server broke the protocol: {message.error}", sqlstate="08P01")
 
-    async def roundtrip(self, data: bytes, ready: int = 1) -> list[Answer]:
+    async def roundtrip(self, data: bytes, ready: int = 1) -> list[RawResult]:
         """Send, read `ready` ReadyForQuery messages, and return the results. The first error is raised at the end."""
         self.must_be_free()
-        answers: list[Answer] = []
+        answers: list[RawResult] = []
         error: Error | None = None
         for left in range(ready, 0, -1):
-            reader = _Reader(self)
+            reader = _ResultReader(self)
             await self._exchange(data, reader, left)
             data = b""
             answers += reader.answers
@@ -297,14 +297,14 @@ class Wire:
             raise error
         return answers
 
-    async def _exchange(self, data: bytes, reader: _Reader, ready: int = 1) -> None:
+    async def _exchange(self, data: bytes, reader: _ResultReader, ready: int = 1) -> None:
         """Send the data, if any, and read until the server waits for input (invariant 2)."""
         try:
             if data:
                 await self._send(data)
             await reader.run()
         except self._waiter.interrupts:
-            await self._interrupted(reader, ready)
+            await self._cancel_and_drain(reader, ready)
             raise
         except Error:
             raise
@@ -312,7 +312,7 @@ class Wire:
             self._drop()
             raise
 
-    async def _interrupted(self, reader: _Reader, ready: int = 1) -> None:
+    async def _cancel_and_drain(self, reader: _ResultReader, ready: int = 1) -> None:
         """Cancel the running statement and read its responses to the end. Close the connection if that fails."""
         sock = self._sock
         if sock is None:
@@ -323,7 +323,7 @@ class Wire:
             sock.settimeout(CANCEL_TIMEOUT_S)
             await reader.run()
             for _ in range(1, ready):
-                await _Reader(self).run()
+                await _ResultReader(self).run()
             sock.settimeout(None)
         except (OSError, Error):
             self._drop()
@@ -344,12 +344,12 @@ class Wire:
         """Cancel a half-read COPY … TO STDOUT, if there is one, and resynchronise."""
         reader, self._copying = self._copying, None
         if reader is not None:
-            await self._interrupted(reader)
+            await self._cancel_and_drain(reader)
 
-    async def copy_in(self, data: bytes, next_chunk: NextChunk) -> Answer:
+    async def copy_in(self, data: bytes, next_chunk: NextChunk) -> RawResult:
         """Run one COPY … FROM STDIN statement with the chunks as its data."""
         self.must_be_free()
-        reader = _Reader(self, stop_at_copy=True)
+        reader = _ResultReader(self, stop_at_copy=True)
         await self._exchange(data, reader)
         if reader.error is None and (not reader.answers or reader.answers[-1].copy != "G"):
             raise InterfaceError("the statement is not COPY … FROM STDIN")
@@ -360,7 +360,7 @@ class Wire:
             except BaseException as error:
                 await self._fail_copy(cancel=isinstance(error, self._waiter.interrupts))
                 raise
-            reader = _Reader(self)
+            reader = _ResultReader(self)
             await self._exchange(frontend.COPY_DONE, reader)
         if reader.error is not None:
             raise reader.error
@@ -371,11 +371,11 @@ class Wire:
         that fails, only close the connection, so that the caller raises the source's error."""
         if self._sock is None:
             return
-        reader = _Reader(self)
+        reader = _ResultReader(self)
         with contextlib.suppress(Error):
             if cancel:
                 await self._send(frontend.copy_fail("the client was interrupted"))
-                await self._interrupted(reader)
+                await self._cancel_and_drain(reader)
             else:
                 await self._exchange(frontend.copy_fail("the client gave up"), reader)
 
@@ -383,14 +383,14 @@ class Wire:
         """Send one COPY … TO STDOUT statement, and return a handle for `read_copy_chunk` and `is_copying`."""
         self.must_be_free()
         await self._send(data)
-        self._copying = _Reader(self)
+        self._copying = _ResultReader(self)
         return self._copying
 
     def is_copying(self, copy: object) -> bool:
         """Whether that COPY is half read."""
         return self._copying is copy
 
-    async def copied(self, copy: object) -> bytes | None:
+    async def read_copy_chunk(self, copy: object) -> bytes | None:
         """Return the next chunk of a COPY's data, or None at the end."""
         reader = self._copying
         if reader is None or reader is not copy:
@@ -408,15 +408,15 @@ class Wire:
         return None
 
 
-class _Reader:
+class _ResultReader:
     """Collects results up to ReadyForQuery, and can resume after an interrupt."""
 
     def __init__(self, wire: Wire, stop_at_copy: bool = False) -> None:
         self._wire = wire
         self.stop_at_copy = stop_at_copy
         self._data_wanted = False
-        self._answer = Answer()
-        self.answers: list[Answer] = []
+        self._answer = RawResult()
+        self.answers: list[RawResult] = []
         self.error: Error | None = None
 
     async def run(self) -> None:
@@ -457,14 +457,14 @@ class _Reader:
             return True
         elif kind is backend.ErrorResponse:
             self.error = self.error or from_fields(message.fields)
-            self._answer = Answer()
+            self._answer = RawResult()
             if message.fields.get("S") == "FATAL":
                 self._wire._drop()
                 raise self.error
         elif kind is backend.CopyResponse:
             return self._copy(message)
         else:
-            self._wire._aside(message)
+            self._wire._handle_async_message(message)
         return False
 
     def _copy(self, message: backend.CopyResponse) -> bool:
@@ -479,4 +479,4 @@ class _Reader:
 
     def _finish(self) -> None:
         self.answers.append(self._answer)
-        self._answer = Answer()
+        self._answer = RawResult()

@@ -29,7 +29,7 @@ def _quantile_ms(counts: list[int], share: float) -> float:
     return BOUNDS_US[min(bisect_left(sums, share * sums[-1]), len(BOUNDS_US) - 1)] / 1000 if sums[-1] else 0
 
 
-async def keep_samples(node: Node, samples: deque[Sample]) -> None:
+async def collect_samples(node: Node, samples: deque[Sample]) -> None:
     """Append a sample every second for as long as the node runs."""
     store, durations, now_s = (
         node.store,

@@ -14,9 +14,9 @@ class Html(str):
     __slots__ = ()
 
 
-def _written(part: object) -> str:
+def _render(part: object) -> str:
     if isinstance(part, list | tuple):
-        return "".join(map(_written, part))
+        return "".join(map(_render, part))
     return part if isinstance(part, Html) else escape(str(part))
 
 
@@ -28,7 +28,7 @@ def tag(element: str, *children: object, **attributes: object) -> Html:
         if v is not None
     )
     end = "" if element in ("meta", "link", "input") else f"</{element}>"
-    return Html(f"<{element}{''.join(given)}>{_written(children)}{end}")
+    return Html(f"<{element}{''.join(given)}>{_render(children)}{end}")
 
 
 def table(title: str, heads: Sequence[str], rows: Iterable[Sequence[object]], nothing: str = "None.") -> Html:

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from txndb.cluster.node import Node
 from txndb.console.drawings import chart, trace_drawing
-from txndb.console.history import SAMPLES, Sample, keep_samples
+from txndb.console.history import SAMPLES, Sample, collect_samples
 from txndb.console.markup import Html, document, duration, table, tag
 from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError
@@ -27,7 +27,7 @@ T = TypeVar("T")
 PAGES: Final = ("overview", "ranges", "sessions", "statements", "traces", "jobs", "logs")
 ROWS: Final = 100
 _TOP: Final = 15
-_CATALOGUE_S: Final = 0.5
+_CATALOG_TIMEOUT_S: Final = 0.5
 
 
 def path_of(page: str) -> str:
@@ -38,7 +38,7 @@ def _state(text: str, kind: str) -> Html:
     return tag("span", text, class_=f"state {kind}")
 
 
-def _part(items: Sequence[T], number: int, size: int = ROWS) -> tuple[Sequence[T], Html]:
+def _paginate(items: Sequence[T], number: int, size: int = ROWS) -> tuple[Sequence[T], Html]:
     """Return the items of page `number`, and the links to the previous and next pages."""
     last = max(1, -(-len(items) // size))
     number = min(max(number, 1), last)
@@ -56,7 +56,7 @@ class Console:
         self._log = log
         self._samples: deque[Sample] = deque(maxlen=SAMPLES)
         self._catalog = Catalog(0, ())
-        node.spawn(keep_samples(node, self._samples), "console")
+        node.spawn(collect_samples(node, self._samples), "console")
 
     async def page(self, name: str, number: int) -> str:
         """Render one of `PAGES`."""
@@ -87,7 +87,7 @@ class Console:
     async def _names(self) -> Catalog:
         """Return the current catalog, or the last one loaded if it cannot be read now."""
         with suppress(TxndbError, TimeoutError):
-            async with asyncio.timeout(_CATALOGUE_S):
+            async with asyncio.timeout(_CATALOG_TIMEOUT_S):
                 now = self._node.snapshot()
                 if (version := await read_version(now)) != self._catalog.version:
                     self._catalog = await load_catalog(now, version)
@@ -159,7 +159,7 @@ class Console:
         ranges = sorted(
             self._node.cache.descriptors(), key=lambda r: (r.range_id not in stopped, r.range_id not in short)
         )
-        (shown, links), present, rows = _part(ranges, number), health.present(), []
+        (shown, links), present, rows = _paginate(ranges, number), health.present(), []
         for one in shown:
             start = (
                 "the catalogue"
@@ -195,7 +195,9 @@ class Console:
                 :ROWS
             ]
         ]
-        shown, links = _part(sorted(survey.sessions, key=lambda one: one.transaction_us or now_us), number)
+        shown, links = _paginate(
+            sorted(survey.sessions, key=lambda one: one.transaction_us or now_us), number
+        )
         rows = [
             (
                 one.process_id,
@@ -230,7 +232,7 @@ class Console:
         ]
 
     async def _traces(self, number: int) -> object:
-        shown, links = _part(list(reversed(self._node.sql.services.statements.traces)), number, 3)
+        shown, links = _paginate(list(reversed(self._node.sql.services.statements.traces)), number, 3)
         hint = tag(
             "p", "Run ", tag("code", "EXPLAIN (ANALYZE, TRACE) …"), " at this node to draw a statement."
         )
@@ -251,7 +253,7 @@ class Console:
         return table("Backups, restores and concurrent indexes", heads, rows, "None is running.")
 
     async def _logs(self, number: int) -> object:
-        shown, links = _part(list(self._log)[::-1], number)
+        shown, links = _paginate(list(self._log)[::-1], number)
         return links, table("The newest first", ("time", "message"), [line.split(" ", 1) for line in shown])
 
 

@@ -461,7 +461,7 @@ _DECODERS: Final[dict[int, Decoder[BackendMessage]]] = {
     ord("v"): _negotiate,
 } | {ord(kind): _done(kind) for kind in "123nIs"}
 
-_BOUNDS: Final = dict.fromkeys(_DECODERS, 4 * limits.MESSAGE_BYTES_MAX)
+_LENGTH_LIMITS: Final = dict.fromkeys(_DECODERS, 4 * limits.MESSAGE_BYTES_MAX)
 
 
 class BackendParser:
@@ -470,7 +470,7 @@ class BackendParser:
     __slots__ = ("_framer",)
 
     def __init__(self) -> None:
-        self._framer: Framer[BackendMessage] = Framer(_DECODERS, _BOUNDS)
+        self._framer: Framer[BackendMessage] = Framer(_DECODERS, _LENGTH_LIMITS)
 
     def feed(self, data: bytes) -> list[BackendMessage | Malformed]:
         """Return the messages that `data` completes, in order. Invalid input never raises."""

@@ -95,7 +95,7 @@ def must_end(at: int, stop: int) -> None:
         raise ValueError("message has the wrong length")
 
 
-def unreadable(kind: int, error: Exception) -> TxndbError:
+def decode_error(kind: int, error: Exception) -> TxndbError:
     """Return the error for a body that its decoder could not parse."""
     if isinstance(error, UnicodeDecodeError):
         bad = " ".join(f"0x{byte:02x}" for byte in error.object[error.start : error.start + 1])
@@ -103,7 +103,9 @@ def unreadable(kind: int, error: Exception) -> TxndbError:
     return ProtocolError(f"invalid message format in message type {chr(kind)!r}")
 
 
-def _converting(kind: int, decoder: Decoder[M], convert: Callable[[int, bytes], bytes]) -> Decoder[M]:
+def _transcoding_decoder(
+    kind: int, decoder: Decoder[M], convert: Callable[[int, bytes], bytes]
+) -> Decoder[M]:
     def decode(data: bytes, at: int, stop: int) -> M:
         body = convert(kind, data[at:stop])
         return decoder(body, 0, len(body))
@@ -115,19 +117,19 @@ class Framer(Generic[M]):
     """Splits a stream into messages and decodes them. `length_limits` has the largest length field for each type."""
 
     __slots__ = (
-        "_bounds",
         "_buffer",
         "_dead",
         "_decoders",
         "_drop_max",
         "_dropping",
+        "_length_limits",
         "_need",
         "_utf8_decoders",
     )
 
-    def __init__(self, decoders: dict[int, Decoder[M]], bounds: dict[int, int]) -> None:
+    def __init__(self, decoders: dict[int, Decoder[M]], length_limits: dict[int, int]) -> None:
         self._decoders = decoders
-        self._bounds = bounds
+        self._length_limits = length_limits
         self._buffer = bytearray()
         self._need = HEADER_BYTES
         self._dead = False
@@ -140,12 +142,13 @@ class Framer(Generic[M]):
         self._decoders = self._utf8_decoders
         if convert is not None:
             self._decoders = {
-                kind: _converting(kind, decoder, convert) for kind, decoder in self._utf8_decoders.items()
+                kind: _transcoding_decoder(kind, decoder, convert)
+                for kind, decoder in self._utf8_decoders.items()
             }
 
-    def widen(self, bounds: dict[int, int]) -> None:
+    def trust_peer(self, length_limits: dict[int, int]) -> None:
         """Apply the limits of an authenticated peer. An oversized message is now dropped without ending the stream."""
-        self._bounds = bounds
+        self._length_limits = length_limits
         self._drop_max = DROP_BYTES_MAX
 
     @property
@@ -171,14 +174,14 @@ class Framer(Generic[M]):
         out: list[M | Malformed] = []
         at = 0
         end = len(data)
-        bounds = self._bounds
+        length_limits = self._length_limits
         self._need = HEADER_BYTES
         while end - at >= HEADER_BYTES:
             kind = data[at]
             length = unpack_u32(data, at + 1)[0]
             stop = at + 1 + length
-            if not 4 <= length <= bounds.get(kind, 0):
-                out.append(self._out_of_step(kind, length))
+            if not 4 <= length <= length_limits.get(kind, 0):
+                out.append(self._invalid_header(kind, length))
                 if self._dead:
                     return out
                 self._dropping = max(stop - end, 0)
@@ -190,21 +193,21 @@ class Framer(Generic[M]):
             try:
                 out.append(self._decoders[kind](data, at + HEADER_BYTES, stop))
             except (ValueError, IndexError, struct.error) as error:
-                out.append(Malformed(unreadable(kind, error), False, chr(kind)))
+                out.append(Malformed(decode_error(kind, error), False, chr(kind)))
             at = stop
         if at < end:
             buffer += data[at:] if at else data
         return out
 
-    def _out_of_step(self, kind: int, length: int) -> Malformed:
-        bound = self._bounds.get(kind, 0)
-        if bound > 4 and 4 <= length <= self._drop_max:
-            text = f"message of type {chr(kind)!r} has {length} bytes, more than the {bound} allowed"
+    def _invalid_header(self, kind: int, length: int) -> Malformed:
+        limit = self._length_limits.get(kind, 0)
+        if limit > 4 and 4 <= length <= self._drop_max:
+            text = f"message of type {chr(kind)!r} has {length} bytes, more than the {limit} allowed"
             return Malformed(sql_error("54000", text), False, chr(kind))
         self._dead = True
-        if not bound:
+        if not limit:
             return Malformed(ProtocolError(f"invalid message type {kind}"), True)
         if length < 4:
             return Malformed(ProtocolError("invalid message length"), True)
-        text = f"message of type {chr(kind)!r} has {length} bytes, more than the {bound} allowed"
+        text = f"message of type {chr(kind)!r} has {length} bytes, more than the {limit} allowed"
         return Malformed(sql_error("54000", text), True)

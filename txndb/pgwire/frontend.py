@@ -25,6 +25,7 @@ from txndb.pgwire.framing import (
     Framer,
     Malformed,
     cstring,
+    decode_error,
     message,
     must_end,
     pack_i16,
@@ -34,7 +35,6 @@ from txndb.pgwire.framing import (
     unpack_i32,
     unpack_u16,
     unpack_u32,
-    unreadable,
     zstring,
 )
 
@@ -276,31 +276,37 @@ _SMALL: Final = dict.fromkeys(map(ord, "DECfFp"), UNTRUSTED_BYTES_MAX)
 _EMPTY: Final = dict.fromkeys(map(ord, "SHcX"), 4)
 
 
-def _bounds(message_bytes: int, statement_bytes: int) -> dict[int, int]:
+def _length_limits(message_bytes: int, statement_bytes: int) -> dict[int, int]:
     """Return the largest length field for each type. For a statement it includes the name and the terminators."""
     statements = dict.fromkeys(map(ord, "QP"), min(statement_bytes, message_bytes))
     return {**statements, **dict.fromkeys(map(ord, "Bd"), message_bytes), **_SMALL, **_EMPTY}
 
 
-_BOUNDS: Final = _bounds(limits.MESSAGE_BYTES_MAX, limits.STATEMENT_BYTES_MAX)
-_UNTRUSTED_BOUNDS: Final = {kind: min(bound, UNTRUSTED_BYTES_MAX) for kind, bound in _BOUNDS.items()}
+_LENGTH_LIMITS: Final = _length_limits(limits.MESSAGE_BYTES_MAX, limits.STATEMENT_BYTES_MAX)
+_UNTRUSTED_LENGTH_LIMITS: Final = {
+    kind: min(limit, UNTRUSTED_BYTES_MAX) for kind, limit in _LENGTH_LIMITS.items()
+}
 
 
 class FrontendParser:
     """The parser of the messages that a server receives on one connection, beginning with the untyped first one."""
 
-    __slots__ = ("_bounds", "_dead", "_first", "_framer", "_started")
+    __slots__ = ("_dead", "_first", "_framer", "_length_limits", "_started")
 
-    def __init__(self, bounds: limits.NodeLimits | None = None) -> None:
-        self._bounds = _BOUNDS if bounds is None else _bounds(bounds.message_bytes, bounds.statement_bytes)
+    def __init__(self, node_limits: limits.NodeLimits | None = None) -> None:
+        self._length_limits = (
+            _LENGTH_LIMITS
+            if node_limits is None
+            else _length_limits(node_limits.message_bytes, node_limits.statement_bytes)
+        )
         self._first = bytearray()
         self._started = False
         self._dead = False
-        self._framer: Framer[FrontendMessage] = Framer(_DECODERS, _UNTRUSTED_BOUNDS)
+        self._framer: Framer[FrontendMessage] = Framer(_DECODERS, _UNTRUSTED_LENGTH_LIMITS)
 
-    def trusted(self) -> None:
+    def trust_peer(self) -> None:
         """Allow full-size messages, now that the peer is authenticated."""
-        self._framer.widen(self._bounds)
+        self._framer.trust_peer(self._length_limits)
 
     def convert_strings(self, convert: Callable[[int, bytes], bytes] | None) -> None:
         """Turn transcoding of the peer's strings on or off; see `Framer.convert_strings`."""
@@ -355,7 +361,7 @@ class FrontendParser:
             parameters = _startup_parameters(body)
         except ValueError as error:
             self._dead = True
-            return Malformed(unreadable(ord("!"), error), True)
+            return Malformed(decode_error(ord("!"), error), True)
         self._started = True
         return Startup(3, code & 0xFFFF, parameters)
 

@@ -104,7 +104,7 @@ class ServerConfig:
         return Listener(host, port)
 
 
-def lasting_ports() -> list[int]:
+def stable_ports() -> list[int]:
     """Return ports to try below the ephemeral range, where an outgoing connection could take a stopped node's port."""
     return random.SystemRandom().sample(range(10_000, 15_000), 32)
 

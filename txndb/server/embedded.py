@@ -134,9 +134,11 @@ class Embedded:
         async with contextlib.AsyncExitStack() as stack:
             if data is not None:
                 stack.callback(data.close)
-            body = RealEnvironment(data, make_time_source("auto"), NoPeers(), self._event, self._on_fatal)
-            stack.push_async_callback(body.close)
-            node = await self._open_node(body)
+            environment = RealEnvironment(
+                data, make_time_source("auto"), NoPeers(), self._event, self._on_fatal
+            )
+            stack.push_async_callback(environment.close)
+            node = await self._open_node(environment)
             stack.push_async_callback(self._close_connections)
             stack.push_async_callback(node.close)
             await node.start([], "")
@@ -152,11 +154,11 @@ class Embedded:
         if self._pg is not None:
             await self._pg.close()
 
-    async def _open_node(self, body: RealEnvironment) -> Node:
+    async def _open_node(self, environment: RealEnvironment) -> Node:
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions
 
-        return await Node.open(body, NodeOptions())
+        return await Node.open(environment, NodeOptions())
 
     def _on_fatal(self, error: BaseException) -> None:
         """Stop the node but not the program, whose connections fail with an error."""

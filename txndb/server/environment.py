@@ -153,4 +153,4 @@ class RealEnvironment:
             return MemoryDisk()
         from txndb.server.disk.files import OsDisk
 
-        return OsDisk(str(self._data.log_path), beside=str(self._data.engine_path))
+        return OsDisk(str(self._data.log_path), reserve_for=str(self._data.engine_path))

@@ -22,7 +22,7 @@ FOUNDER: Final = b"founder"
 """The answers of an empty node: FOUNDER if it has `--init`, EMPTY if not."""
 
 
-async def must_found(transport: Transport, others: Sequence[str], event: Callable[[str], None]) -> bool:
+async def should_bootstrap(transport: Transport, others: Sequence[str], event: Callable[[str], None]) -> bool:
     """Return True when all others are empty, and False as soon as one is a member of a cluster."""
     told: list[str] = []
     while True:

@@ -11,13 +11,13 @@ import ctypes
 import os
 from typing import Final
 
-LOOK_EVERY_S: Final = 20.0
+TRIM_INTERVAL_S: Final = 20.0
 """A trim may stall the node for a tenth of a second if there is much to release."""
-LOOK_RARELY_S: Final = 60.0
+TRIM_INTERVAL_MAX_S: Final = 60.0
 """The interval grows to this while trims release little."""
 GROWTH_BYTES: Final = 32 * 1024 * 1024
 """The heap is trimmed only if the process has grown by this much since its start."""
-FOUND_BYTES_MIN: Final = 8 * 1024 * 1024
+RELEASED_BYTES_MIN: Final = 8 * 1024 * 1024
 
 
 def resident_bytes() -> int:
@@ -29,16 +29,16 @@ def resident_bytes() -> int:
         return 0
 
 
-async def give_back() -> None:
+async def trim_heap() -> None:
     """Trim the heap periodically for as long as the node runs."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     begun = resident_bytes()
-    pause_s = LOOK_EVERY_S
+    pause_s = TRIM_INTERVAL_S
     while trim is not None and begun:
         await asyncio.sleep(pause_s)
         before = resident_bytes()
         if before - begun < GROWTH_BYTES:
             continue
         await asyncio.to_thread(trim, 0)
-        found = before - resident_bytes() >= FOUND_BYTES_MIN
-        pause_s = LOOK_EVERY_S if found else min(2 * pause_s, LOOK_RARELY_S)
+        found = before - resident_bytes() >= RELEASED_BYTES_MIN
+        pause_s = TRIM_INTERVAL_S if found else min(2 * pause_s, TRIM_INTERVAL_MAX_S)

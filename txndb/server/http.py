@@ -180,10 +180,12 @@ class _Connection(H11Protocol):
 
 
 def _encrypt(
-    gate: Authenticator, certificates: Callable[[], Certificates], transport: asyncio.Transport
+    authenticator: Authenticator, certificates: Callable[[], Certificates], transport: asyncio.Transport
 ) -> TlsLayer:
     return TlsLayer(
-        transport, Tunnel(certificates().http), partial(gate.tls_failed, "http", host_of(transport))
+        transport,
+        Tunnel(certificates().http),
+        partial(authenticator.log_tls_failure, "http", host_of(transport)),
     )
 
 
@@ -201,24 +203,24 @@ class HttpServer:
     def __init__(
         self,
         source: HttpSource,
-        gate: Authenticator | None = None,
+        authenticator: Authenticator | None = None,
         certificates: Callable[[], Certificates] | None = None,
     ) -> None:
         self._source = source
-        self._gate = gate
+        self._authenticator = authenticator
         self._certificates = certificates
         self._server: _Server | None = None
         self._task: asyncio.Task[None] | None = None
 
     async def start(self, host: str, port: int) -> int:
         """Listen; returns the port. Raises `OSError` when the address cannot be bound."""
-        gate, certificates = self._gate, self._certificates
+        authenticator, certificates = self._authenticator, self._certificates
         app: ASGIApp = make_app(self._source, is_loopback(host) and certificates is None)
         encrypt = None
         if certificates is not None:
-            assert gate is not None
-            app = WebLogin(app, gate, lambda: certificates().token)
-            encrypt = partial(_encrypt, gate, certificates)
+            assert authenticator is not None
+            app = WebLogin(app, authenticator, lambda: certificates().token)
+            encrypt = partial(_encrypt, authenticator, certificates)
         config = uvicorn.Config(
             app,
             http=cast(Any, partial(_Connection, encrypt)),

@@ -9,7 +9,7 @@ import time
 from typing import Any, Final
 
 QUOTED_CHARS_MAX: Final = 300
-AGAIN_S: Final = 60.0
+REPEAT_AFTER_S: Final = 60.0
 KINDS_MAX: Final = 256
 
 
@@ -40,13 +40,13 @@ class RateLimitedLog:
     """Limits a recurring event to one log line per minute."""
 
     def __init__(self) -> None:
-        self._said_s: dict[object, float] = {}
+        self._logged_s: dict[object, float] = {}
 
     def is_due(self, what: object) -> bool:
         now_s = time.monotonic()
-        if what in self._said_s and now_s - self._said_s[what] < AGAIN_S:
+        if what in self._logged_s and now_s - self._logged_s[what] < REPEAT_AFTER_S:
             return False
-        if len(self._said_s) >= KINDS_MAX:
-            self._said_s.clear()
-        self._said_s[what] = now_s
+        if len(self._logged_s) >= KINDS_MAX:
+            self._logged_s.clear()
+        self._logged_s[what] = now_s
         return True

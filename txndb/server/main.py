@@ -33,11 +33,11 @@ import msgspec
 
 from txndb.cluster.members.addresses import parse_address
 from txndb.errors import StoreError, TxndbError
-from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, lasting_ports
+from txndb.server.config import ConfigError, Listener, ServerConfig, is_loopback, stable_ports
 from txndb.server.disk import descriptors
 from txndb.server.disk.datadir import DataDir, write_atomically
 from txndb.server.environment import LAST_LINES, RealEnvironment, end_process, exception_handler, stderr_event
-from txndb.server.heap import give_back
+from txndb.server.heap import trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
 from txndb.server.timesource import host_id, make_time_source
@@ -53,7 +53,7 @@ EXIT_OK: Final = 0
 EXIT_CANNOT_START: Final = 1
 EXIT_INTERRUPTED: Final = 130
 SWITCH_INTERVAL_S: Final = 0.0005
-FAREWELL_S: Final = 1.0
+DECOMMISSION_GRACE_S: Final = 1.0
 
 
 class ReadyInfo(msgspec.Struct, frozen=True):
@@ -78,7 +78,7 @@ class ReadyInfo(msgspec.Struct, frozen=True):
         )
 
 
-async def look(host: str, port: int) -> int:
+async def check_bindable(host: str, port: int) -> int:
     """Check that an address can be bound and return its port, or raise `OSError`."""
     server = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, reuse_address=True)
     server.close()
@@ -96,7 +96,7 @@ class NodeProcess:
         self._limits = config.limits
         self._data: DataDir | None = None
         self._transport: ServerTransport | None = None
-        self._body: RealEnvironment | None = None
+        self._environment: RealEnvironment | None = None
         self._node: Node | None = None
         self._pg: PgServer | None = None
         self._http: HttpServer | None = None
@@ -132,17 +132,19 @@ class NodeProcess:
         if rpc_at.fallback and any(port == rpc_at.port and is_loopback(host) for host, port in members):
             rpc_at = Listener(rpc_at.host, 0)  # The default port belongs to the node that this one joins.
         for name in ("sql", "http"):
-            await self._bind(name, listeners[name], look)  # Fail before bootstrapping or joining.
+            await self._bind(name, listeners[name], check_bindable)  # Fail before bootstrapping or joining.
         rpc = await self._bind("rpc", rpc_at, transport.listen)
-        self._body = body = RealEnvironment(self._data, source, transport, cache_bytes=config.cache_bytes)
-        body.has_peers = lambda: bool(transport.peers)
-        self._node = node = await self._open_node(body)
+        self._environment = environment = RealEnvironment(
+            self._data, source, transport, cache_bytes=config.cache_bytes
+        )
+        environment.has_peers = lambda: bool(transport.peers)
+        self._node = node = await self._open_node(environment)
         await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
-        gate = access.gate(node)
-        sql = await self._start_sql(node, listeners["sql"], access, gate)
-        http = await self._start_http(node, listeners["http"], access, gate)
+        authenticator = access.authenticator(node)
+        sql = await self._start_sql(node, listeners["sql"], access, authenticator)
+        http = await self._start_http(node, listeners["http"], access, authenticator)
         if config.certs is not None:
-            self._advice = asyncio.create_task(access.advise(gate, sql))
+            self._advice = asyncio.create_task(access.log_password_hint(authenticator, sql))
         if self._data is not None:
             self._data.remember_addresses({"sql": sql, "rpc": rpc, "http": http})
         self.serving = True
@@ -156,7 +158,7 @@ class NodeProcess:
         """Return when the node is decommissioned and clients that watch the progress through it had time to see so."""
         assert self._node is not None
         await self._node.retired.wait()
-        await asyncio.sleep(FAREWELL_S)
+        await asyncio.sleep(DECOMMISSION_GRACE_S)
 
     async def stop(self, drain: bool = True) -> None:
         """Stop in the order that the module's docstring gives. Without `drain`, do not wait for clients or leases."""
@@ -178,13 +180,13 @@ class NodeProcess:
             await self._http.close()
         if self._transport is not None:
             await self._transport.close()
-        if self._body is not None:
-            await self._body.close()
+        if self._environment is not None:
+            await self._environment.close()
         if self._data is not None:
             self._data.close()
-        self._pg = self._node = self._http = self._transport = self._body = self._data = None
+        self._pg = self._node = self._http = self._transport = self._environment = self._data = None
 
-    async def _open_node(self, body: RealEnvironment) -> Node:
+    async def _open_node(self, environment: RealEnvironment) -> Node:
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions
         from txndb.versions import BINARY_VERSION
@@ -197,21 +199,25 @@ class NodeProcess:
             settings=dict(config.settings),
             speaks=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
         )
-        return await Node.open(body, options)
+        return await Node.open(environment, options)
 
-    async def _start_sql(self, node: Node, listener: Listener, access: Access, gate: Authenticator) -> str:
+    async def _start_sql(
+        self, node: Node, listener: Listener, access: Access, authenticator: Authenticator
+    ) -> str:
         from txndb.server.pg.listener import PgServer
 
         self._pg = PgServer(
             node.new_session,
             limits=self._limits,
-            gate=gate,
+            authenticator=authenticator,
             certificates=access.certificates,
             process_ids=node.sql.services.new_process_id,
         )
         return await self._bind("sql", listener, self._pg.start)
 
-    async def _start_http(self, node: Node, listener: Listener, access: Access, gate: Authenticator) -> str:
+    async def _start_http(
+        self, node: Node, listener: Listener, access: Access, authenticator: Authenticator
+    ) -> str:
         from txndb.console.pages import Console
         from txndb.server.http import HttpServer, HttpSource
 
@@ -220,17 +226,22 @@ class NodeProcess:
         source = HttpSource(
             lambda: self.serving,
             node.status,
-            lambda: {**node.metrics(), **transport.metrics(), **self._metrics(), **access.metrics(gate)},
+            lambda: {
+                **node.metrics(),
+                **transport.metrics(),
+                **self._metrics(),
+                **access.metrics(authenticator),
+            },
             node.health.why_not_serving,
             Console(node, LAST_LINES),
         )
-        self._http = HttpServer(source, gate, access.certificates)
+        self._http = HttpServer(source, authenticator, access.certificates)
         return await self._bind("http", listener, self._http.start)
 
     async def _bind(self, name: str, listener: Listener, start: Callable[[str, int], Awaitable[int]]) -> str:
         """Start a listener and return its address. If a default port is taken, use a free one."""
         given = [listener.port] if listener.port else []
-        ports = given if given and not listener.fallback else [*given, *lasting_ports(), 0]
+        ports = given if given and not listener.fallback else [*given, *stable_ports(), 0]
         while True:
             port = ports.pop(0)
             try:
@@ -252,7 +263,9 @@ class NodeProcess:
             founding.METHOD, founding.FOUNDER if self.config.init else founding.EMPTY
         )
         return (
-            [] if self.config.init and await founding.must_found(transport, others, stderr_event) else others
+            []
+            if self.config.init and await founding.should_bootstrap(transport, others, stderr_event)
+            else others
         )
 
     def _others(self, node: Node, rpc: str) -> list[str]:
@@ -342,7 +355,7 @@ async def serve(config: ServerConfig, announce: Callable[[ReadyInfo], None]) -> 
     try:
         announce(await starting)
         tune_interpreter()
-        heap = loop.create_task(give_back())
+        heap = loop.create_task(trim_heap())
         retired = loop.create_task(process.retired())
         await asyncio.wait({stopping, retired}, return_when=asyncio.FIRST_COMPLETED)
         retired.cancel()

@@ -17,7 +17,7 @@ _TRUTHS: Final = dict.fromkeys(("on", "true", "yes", "1"), True) | dict.fromkeys
 )
 
 
-class Misuse(Exception):
+class CommandError(Exception):
     """A backslash command was used incorrectly."""
 
 
@@ -48,7 +48,7 @@ def words(text: str, variables: Mapping[str, str]) -> list[str]:
 
     found = list(_WORD.finditer(text))
     if any(word[1] for word in found):
-        raise Misuse("a quote is not closed")
+        raise CommandError("a quote is not closed")
     return [_PART.sub(meaning, word[0]) for word in found]
 
 
@@ -60,5 +60,5 @@ def unquoted(word: str, quote: str = '"') -> str:
 def switch(argument: str, now: bool) -> bool:
     """Parse an on/off argument. Without one, return the opposite of `now`."""
     if argument and argument.lower() not in _TRUTHS:
-        raise Misuse(f"expected on or off, not {argument}")
+        raise CommandError(f"expected on or off, not {argument}")
     return _TRUTHS.get(argument.lower(), not now)

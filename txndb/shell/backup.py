@@ -18,7 +18,7 @@ from txndb.server.cli import fail
 from txndb.shell.main import open_target
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
-_LOOK_S: Final = 0.5
+_POLL_S: Final = 0.5
 _PROGRESS: Final = """SELECT phase, backup_streamed, backup_total, tablespaces_streamed, tablespaces_total
     FROM pg_stat_progress_basebackup WHERE pid = %s"""
 
@@ -47,7 +47,7 @@ def _show_progress(busy: Connection, pid: int, work: Future[Any]) -> None:
         return
     with suppress(Error), Progress(console=console, transient=True) as bar, closing(busy.clone()) as conn:
         task = bar.add_task("starting", total=None)
-        while wait([work], _LOOK_S).not_done:
+        while wait([work], _POLL_S).not_done:
             for phase, size, size_total, parts, parts_total in conn.execute(_PROGRESS, (pid,)).fetchall():
                 done, total = (size, size_total) if size_total else (parts, parts_total or None)
                 bar.update(task, description=f"{phase} {decimal(size)}", completed=done, total=total)

@@ -16,9 +16,9 @@ import click
 
 from txndb.client import Error
 from txndb.shell import describe
-from txndb.shell.arguments import Misuse, substitute, switch, unquoted, words
+from txndb.shell.arguments import CommandError, substitute, switch, unquoted, words
 from txndb.shell.copyfiles import copy
-from txndb.shell.output import Look, format_error
+from txndb.shell.output import PrintOptions, format_error
 from txndb.shell.passwords import change_password, log_in
 from txndb.shell.runner import Failed, Quit, Runner, explain
 
@@ -37,9 +37,9 @@ def dispatch(runner: Runner, line: str) -> None:
         return
     try:
         if runner.restriction and command.run is not _unrestrict:
-            raise Misuse("backslash commands are restricted; only \\unrestrict is allowed")
+            raise CommandError("backslash commands are restricted; only \\unrestrict is allowed")
         command.run(runner, "".join(rest))
-    except (Misuse, click.ClickException) as error:
+    except (CommandError, click.ClickException) as error:
         runner.fail(f"{word}: {error}")
     except BrokenPipeError:
         raise
@@ -66,7 +66,7 @@ def _help(runner: Runner, argument: str) -> None:
 
 def _expand(runner: Runner, argument: str) -> None:
     runner.display.set("expanded", argument)
-    runner.warn(f"Expanded display is {'on' if runner.display.look.expanded else 'off'}.\n")
+    runner.warn(f"Expanded display is {'on' if runner.display.options.expanded else 'off'}.\n")
 
 
 def _timing(runner: Runner, argument: str) -> None:
@@ -77,7 +77,7 @@ def _timing(runner: Runner, argument: str) -> None:
 def _pset(runner: Runner, argument: str) -> None:
     given, display = words(argument, runner.variables), runner.display
     if not given:
-        display.echo("".join(map(display.describe, Look.__struct_fields__)))
+        display.echo("".join(map(display.describe, PrintOptions.__struct_fields__)))
     elif given[0] == "pager":
         runner.warn("There is no pager.\n")
     else:
@@ -87,7 +87,7 @@ def _pset(runner: Runner, argument: str) -> None:
 
 def _output(runner: Runner, argument: str) -> None:
     if argument.startswith("|"):
-        raise Misuse("expected a file, not a pipe")
+        raise CommandError("expected a file, not a pipe")
     runner.display.redirect(_path(runner, argument))
 
 
@@ -108,7 +108,7 @@ def _set(runner: Runner, argument: str) -> None:
     name, *parts = words(argument, runner.variables)
     value = "".join(parts)
     if not re.fullmatch(r"\w+", name):
-        raise Misuse(f"{name} is no name for a variable")
+        raise CommandError(f"{name} is no name for a variable")
     if name == "ON_ERROR_STOP":
         switch(value, False)
     elif name == "AUTOCOMMIT":
@@ -126,12 +126,12 @@ def _path(runner: Runner, argument: str) -> str:
     return os.path.expanduser(argument)
 
 
-def _include(runner: Runner, argument: str, *, beside: bool = False) -> None:
+def _include(runner: Runner, argument: str, *, relative: bool = False) -> None:
     if not argument:
-        raise Misuse("which file?")
+        raise CommandError("which file?")
     try:
         runner.run_file(
-            os.path.join(os.path.dirname(runner.script.name) if beside else "", _path(runner, argument))
+            os.path.join(os.path.dirname(runner.script.name) if relative else "", _path(runner, argument))
         )
     finally:
         runner.restriction = ""  # An aborted dump has not lifted its restriction.
@@ -139,13 +139,13 @@ def _include(runner: Runner, argument: str, *, beside: bool = False) -> None:
 
 def _restrict(runner: Runner, argument: str) -> None:
     if not argument:
-        raise Misuse("with which key?")
+        raise CommandError("with which key?")
     runner.restriction = argument
 
 
 def _unrestrict(runner: Runner, argument: str) -> None:
     if argument != runner.restriction:
-        raise Misuse("wrong key" if runner.restriction else "nothing is restricted")
+        raise CommandError("wrong key" if runner.restriction else "nothing is restricted")
     runner.restriction = ""
 
 
@@ -153,7 +153,7 @@ def _encoding(runner: Runner, argument: str) -> None:
     if not argument:
         runner.display.echo("UTF8\n")
     elif argument.upper() not in ("UTF8", "UTF-8", "SQL_ASCII"):  # pg_dump writes the last before a \connect
-        raise Misuse("the shell reads and writes UTF8 only")
+        raise CommandError("the shell reads and writes UTF8 only")
 
 
 # the current statement
@@ -162,7 +162,7 @@ def _encoding(runner: Runner, argument: str) -> None:
 def _take_statement(runner: Runner) -> str:
     runner.last, runner.buffer = substitute(runner.buffer.strip(), runner.variables) or runner.last, ""
     if not runner.last:
-        raise Misuse("there is no statement yet")
+        raise CommandError("there is no statement yet")
     return runner.last
 
 
@@ -182,11 +182,11 @@ def _watch(runner: Runner, argument: str) -> None:
     sql, seconds, times = _take_statement(runner), 2.0, 0
     for word in words(argument, runner.variables):
         if (found := _WATCH.fullmatch(word)) is None:
-            raise Misuse(f"expected seconds or count=N, not {word}")
+            raise CommandError(f"expected seconds or count=N, not {word}")
         seconds, times = float(found["seconds"] or seconds), int(found["times"] or times)
     with suppress(KeyboardInterrupt):
         for number in count(1):
-            if runner.display.look.for_people:
+            if runner.display.options.is_human_readable:
                 runner.display.write(f"{time.strftime('%c')} (every {seconds:g}s)\n\n")
             if not runner.run(sql) or number == times:
                 return
@@ -199,7 +199,7 @@ def _watch(runner: Runner, argument: str) -> None:
 def _password(runner: Runner, argument: str) -> None:
     role, *more = words(argument, runner.variables) or [""]
     if more:
-        raise Misuse("expected one role")
+        raise CommandError("expected one role")
     change_password(runner.conn, unquoted(role) if role.startswith('"') else role.lower())
 
 
@@ -253,8 +253,8 @@ COMMANDS: Final = {
     "\\ds": _relations("S", "sequences"),
     "\\dn": Command(partial(describe.listing, describe.SCHEMAS), "[PATTERN]", "schemas"),
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
-    "\\dp": Command(describe.rights, "[PATTERN]", "rights and policies"),
-    "\\z": Command(describe.rights, "[PATTERN]", "the same"),
+    "\\dp": Command(describe.list_privileges, "[PATTERN]", "rights and policies"),
+    "\\z": Command(describe.list_privileges, "[PATTERN]", "the same"),
     "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
     "\\c": Command(_connect, "[DATABASE [USER] | URL]", "connect anew"),
     "\\password": Command(_password, "[ROLE]", "change a password"),
@@ -269,7 +269,7 @@ COMMANDS: Final = {
     "\\unset": Command(_unset, "NAME", "forget a variable"),
     "\\copy": Command(copy, "TABLE FROM|TO FILE", "COPY with a file of this machine"),
     "\\i": Command(_include, "FILE", "run a file"),
-    "\\ir": Command(partial(_include, beside=True), "FILE", "run a file beside the running script"),
+    "\\ir": Command(partial(_include, relative=True), "FILE", "run a file beside the running script"),
     "\\e": Command(_edit, "[FILE]", "edit the statement or a file, and run it"),
     "\\watch": Command(_watch, "[SECONDS] [count=N]", "run the statement again and again"),
     "\\restrict": Command(_restrict, "KEY", "refuse backslash commands"),

@@ -12,7 +12,7 @@ from prompt_toolkit.document import Document
 
 from txndb.client import Error
 from txndb.shell.commands import COMMANDS
-from txndb.shell.output import FORMATS, Look
+from txndb.shell.output import FORMATS, PrintOptions
 from txndb.shell.runner import Runner
 from txndb.shell.statements import cut, pieces, split_command
 
@@ -97,7 +97,7 @@ class SqlCompleter(Completer):
         if name in _LISTED_BY:
             return _matching(word, self._others.get(_LISTED_BY[name], ()))
         choices = {
-            "\\pset": Look.__struct_fields__,
+            "\\pset": PrintOptions.__struct_fields__,
             "format": FORMATS,
             "\\x": ("on", "off"),
             "\\timing": ("on", "off"),

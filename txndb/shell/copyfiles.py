@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.progress import DownloadColumn, Progress
 
-from txndb.shell.arguments import Misuse, unquoted
+from txndb.shell.arguments import CommandError, unquoted
 from txndb.shell.copydata import file_data
 from txndb.shell.runner import Runner
 from txndb.shell.statements import pieces
@@ -28,11 +28,11 @@ def copy(runner: Runner, argument: str) -> None:
     sql = f"COPY {what}{'FROM STDIN' if inward else 'TO STDOUT'}{options}"
     path = os.path.expanduser(unquoted(unquoted(file, "'")))
     if file.lower() == "program":
-        raise Misuse("PROGRAM is not supported: use a pipe, with pstdin or stdout")
+        raise CommandError("PROGRAM is not supported: use a pipe, with pstdin or stdout")
     if file.lower() in ("stdin", "stdout", "pstdout"):
         runner.run_inline(sql)
     elif not inward:
-        runner.run(sql, keep=lambda chunks: _save(chunks, path))
+        runner.run(sql, sink=lambda chunks: _save(chunks, path))
     elif file.lower() == "pstdin":
         runner.run(sql, file_data(sql, sys.stdin.buffer))
     else:
@@ -49,7 +49,7 @@ def _parse(argument: str) -> tuple[str, bool, str, str]:
         depth += (word == "(") - (word == ")")
         if not depth and word in ("from", "to") and (rest := _FILE.match(argument, piece.end())):
             return argument[: piece.start()], word == "from", rest[1], rest[2]
-    raise Misuse("expected TABLE FROM FILE, TABLE TO FILE or (QUERY) TO FILE")
+    raise CommandError("expected TABLE FROM FILE, TABLE TO FILE or (QUERY) TO FILE")
 
 
 def _save(chunks: Iterable[bytes], path: str) -> None:

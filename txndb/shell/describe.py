@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from txndb.client import Connection
-from txndb.shell.arguments import Misuse, substitute, unquoted
+from txndb.shell.arguments import CommandError, substitute, unquoted
 from txndb.shell.output import format_result
 from txndb.shell.runner import Runner
 
@@ -44,7 +44,7 @@ _POLICIES: Final = """\
 SELECT concat(policyname, ' AS ' || NULLIF(permissive, 'PERMISSIVE'), ' FOR ' || NULLIF(cmd, 'ALL'),
   ' TO ' || array_to_string(roles, ', '), ' USING ' || qual, ' WITH CHECK ' || with_check)
 FROM pg_catalog.pg_policies"""
-_RIGHTS: Final = f""", COALESCE(array_to_string(c.relacl, chr(10)), '') AS "Access privileges",
+_PRIVILEGES: Final = f""", COALESCE(array_to_string(c.relacl, chr(10)), '') AS "Access privileges",
   array_to_string(ARRAY(SELECT attname || ': ' || array_to_string(attacl, ', ') FROM pg_catalog.pg_attribute
     WHERE attrelid = c.oid AND attacl IS NOT NULL ORDER BY attnum), chr(10)) AS "Column privileges",
   array_to_string(ARRAY({_POLICIES} WHERE schemaname = n.nspname AND tablename = c.relname ORDER BY 1), chr(10))
@@ -114,9 +114,9 @@ def relations(runner: Runner, pattern: str, kinds: str, *, verbose: bool) -> Non
     runner.display.show(runner.conn.execute(query, (kinds, *_expressions(runner, pattern), bool(pattern))))
 
 
-def rights(runner: Runner, pattern: str) -> None:
+def list_privileges(runner: Runner, pattern: str) -> None:
     """List the privileges and policies of tables, views and sequences."""
-    query = _RELATIONS.format(more=_RIGHTS)
+    query = _RELATIONS.format(more=_PRIVILEGES)
     runner.display.show(runner.conn.execute(query, ("rpvmS", *_expressions(runner, pattern), bool(pattern))))
 
 
@@ -129,13 +129,15 @@ def details(runner: Runner, pattern: str, *, verbose: bool = False) -> None:
     query = _RELATIONS.format(more=", c.oid, pg_catalog.pg_table_is_visible(c.oid)")
     found = conn.execute(query, ("rpvmSiI", *_expressions(runner, pattern), True)).fetchall()
     if not found:
-        raise Misuse(f'Did not find any table named "{pattern}".')
-    look = msgspec.structs.replace(display.look, footer=False, title="")
+        raise CommandError(f'Did not find any table named "{pattern}".')
+    options = msgspec.structs.replace(display.options, footer=False, title="")
     visible = [row for row in found if row[-1] or "." in pattern]
     for schema, name, kind, _, oid, _ in visible or found:
         columns = conn.execute(_COLUMNS.format(oid=oid, more=_COLUMN_COMMENT if verbose else ""))
-        display.write(f'{kind.capitalize()} "{schema}.{name}"\n' + format_result(columns, look.style, look))
-        if look.for_people:
+        display.write(
+            f'{kind.capitalize()} "{schema}.{name}"\n' + format_result(columns, options.style, options)
+        )
+        if options.is_human_readable:
             display.write(_footer(conn, oid, _SECTIONS | _VERBOSE_SECTIONS if verbose else _SECTIONS))
 
 

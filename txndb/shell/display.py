@@ -6,8 +6,8 @@ from collections.abc import Callable
 from io import FileIO
 
 from txndb.client import Cursor
-from txndb.shell.arguments import Misuse, switch
-from txndb.shell.output import FORMATS, Look, format_result
+from txndb.shell.arguments import CommandError, switch
+from txndb.shell.output import FORMATS, PrintOptions, format_result
 
 
 class Display:
@@ -15,7 +15,9 @@ class Display:
 
     def __init__(self, style: str, echo: Callable[[str], object]) -> None:
         self.echo = echo
-        self.look = Look(format="table" if style == "vertical" else style, expanded=style == "vertical")
+        self.options = PrintOptions(
+            format="table" if style == "vertical" else style, expanded=style == "vertical"
+        )
         self._file: FileIO | None = None
 
     def write(self, text: str) -> None:
@@ -29,7 +31,7 @@ class Display:
 
     def show(self, cursor: Cursor) -> None:
         """Write the rows of a result."""
-        self.write(format_result(cursor, self.look.style, self.look))
+        self.write(format_result(cursor, self.options.style, self.options))
 
     def redirect(self, path: str) -> None:
         """Send results to a file; without one, to the standard output again."""
@@ -39,19 +41,21 @@ class Display:
 
     def describe(self, name: str) -> str:
         """Return a line that shows an option and its value."""
-        value = getattr(self.look, name)
+        value = getattr(self.options, name)
         return f"{name} is {('on' if value else 'off') if isinstance(value, bool) else repr(value)}.\n"
 
     def set(self, name: str, value: str | None) -> None:
         """Change an option. A boolean option without a value is toggled."""
-        if name not in Look.__struct_fields__:
-            raise Misuse(f"unknown option {name}: there are {', '.join(Look.__struct_fields__)}")
-        now = getattr(self.look, name)
+        if name not in PrintOptions.__struct_fields__:
+            raise CommandError(
+                f"unknown option {name}: there are {', '.join(PrintOptions.__struct_fields__)}"
+            )
+        now = getattr(self.options, name)
         if isinstance(now, bool):
-            setattr(self.look, name, switch(value or "", now))
+            setattr(self.options, name, switch(value or "", now))
         elif value is not None:
             if name == "format":
                 value = "table" if value == "aligned" else value
                 if value not in FORMATS:
-                    raise Misuse(f"unknown format {value}: there are {', '.join(FORMATS)}")
-            setattr(self.look, name, value)
+                    raise CommandError(f"unknown format {value}: there are {', '.join(FORMATS)}")
+            setattr(self.options, name, value)

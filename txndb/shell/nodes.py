@@ -17,7 +17,7 @@ from txndb.server.cli import fail
 from txndb.shell.main import open_target
 from txndb.shell.recover import recover
 
-_LOOK_S: Final = 0.2
+_POLL_S: Final = 0.2
 _STALLED_S: Final = 30.0
 _INTERRUPTED: Final = 130
 
@@ -26,7 +26,7 @@ _url = click.option("--url", help="Any node of the cluster, as for `txndb sql`."
 _no_wait = click.option("--no-wait", is_flag=True, help="Only begin; the cluster goes on by itself.")
 
 
-class Member(NamedTuple):
+class NodeRow(NamedTuple):
     """A row of `txndb_internal.nodes`."""
 
     node_id: int
@@ -53,12 +53,14 @@ def _cluster(url: str | None) -> Iterator[Connection]:
         )
 
 
-def _members(conn: Connection) -> list[Member]:
-    rows = conn.execute(f"SELECT {', '.join(Member._fields)} FROM txndb_internal.nodes ORDER BY 1").fetchall()
-    return [Member(*row) for row in rows]
+def _members(conn: Connection) -> list[NodeRow]:
+    rows = conn.execute(
+        f"SELECT {', '.join(NodeRow._fields)} FROM txndb_internal.nodes ORDER BY 1"
+    ).fetchall()
+    return [NodeRow(*row) for row in rows]
 
 
-def _watch(conn: Connection, node: int, what: str, is_over: Callable[[Member], bool]) -> Member:
+def _watch(conn: Connection, node: int, what: str, is_over: Callable[[NodeRow], bool]) -> NodeRow:
     """Show the progress of moving a node's replicas or leases, until `is_over`."""
     console = Console(stderr=True)
     with Progress(console=console, transient=True, disable=not console.is_terminal) as bar:
@@ -76,7 +78,7 @@ def _watch(conn: Connection, node: int, what: str, is_over: Callable[[Member], b
                 console.print(
                     f"{state}. Nothing has changed lately; see `txndb node ls` and txndb_internal.queues."
                 )
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
     return member
 
 
@@ -96,7 +98,7 @@ def ls(url: str | None, as_json: bool) -> None:
         click.echo(json.dumps([one._asdict() for one in members]))
         return
     lines = [
-        ["-" if cell in (None, "") else str(cell) for cell in row[:-1]] for row in (Member._fields, *members)
+        ["-" if cell in (None, "") else str(cell) for cell in row[:-1]] for row in (NodeRow._fields, *members)
     ]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     for line in lines:
@@ -123,7 +125,7 @@ def drain(node: int, url: str | None, no_wait: bool) -> None:
 def decommission(node: int, url: str | None, no_wait: bool) -> None:
     """Move a node's replicas away and remove it for good. It may be dead already."""
 
-    def is_over(member: Member) -> bool:
+    def is_over(member: NodeRow) -> bool:
         last = "stopping" if member.is_gateway else "decommissioned"  # A node cannot report its own end.
         return no_wait or member.membership == last
 

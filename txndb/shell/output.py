@@ -26,7 +26,7 @@ _encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 TextRow = tuple[str | None, ...]
 
 
-class Look(msgspec.Struct):
+class PrintOptions(msgspec.Struct):
     """The options of \\pset."""
 
     format: str = "table"
@@ -43,12 +43,12 @@ class Look(msgspec.Struct):
         return "vertical" if self.expanded else self.format
 
     @property
-    def for_people(self) -> bool:
+    def is_human_readable(self) -> bool:
         """Whether the output is for reading, so that headings and messages may appear between results."""
         return self.style in ("table", "vertical") and not self.tuples_only
 
 
-def format_result(cursor: Cursor, style: str, look: Look | None = None) -> str:
+def format_result(cursor: Cursor, style: str, options: PrintOptions | None = None) -> str:
     """The rows of the cursor's current result, with a final newline."""
     description = cursor.description
     assert description is not None
@@ -56,21 +56,21 @@ def format_result(cursor: Cursor, style: str, look: Look | None = None) -> str:
     if style == "json":
         return _json(cursor, names)
     rows = cursor.fetch_text()
-    look = look or Look()
-    head: list[TextRow] = [] if look.tuples_only else [tuple(names)]
+    options = options or PrintOptions()
+    head: list[TextRow] = [] if options.tuples_only else [tuple(names)]
     if style == "csv":
         return _csv(head + rows)
-    texts = [[look.null if value is None else value for value in row] for row in rows]
+    texts = [[options.null if value is None else value for value in row] for row in rows]
     if style == "vertical":
         body = _vertical(names, texts)
     elif style == "unaligned":
-        body = "".join(look.fieldsep.join(row) + "\n" for row in ([names, *texts] if head else texts))
+        body = "".join(options.fieldsep.join(row) + "\n" for row in ([names, *texts] if head else texts))
     else:
         right = [column[1] == NUMBER and column[1] != _BOOL_OID for column in description]
         body = "".join(f"{line}\n" for line in _table(names, right, texts)[0 if head else 2 :])
-    if look.tuples_only:
+    if options.tuples_only:
         return body
-    return (look.title and f"{look.title}\n") + body + (_row_count(len(rows)) if look.footer else "")
+    return (options.title and f"{options.title}\n") + body + (_row_count(len(rows)) if options.footer else "")
 
 
 def _csv(rows: list[TextRow]) -> str:

@@ -10,7 +10,7 @@ from functools import partial
 import click
 
 from txndb.client import Connection, InterfaceError, connect
-from txndb.shell.arguments import Misuse
+from txndb.shell.arguments import CommandError
 from txndb.shell.script import decoded
 
 
@@ -35,7 +35,7 @@ def change_password(conn: Connection, role: str) -> None:
 
     password = _new_password()
     if not password:
-        raise Misuse("no password was given")
+        raise CommandError("no password was given")
     name = '"' + role.replace('"', '""') + '"' if role else "CURRENT_USER"
     conn.execute(f"ALTER ROLE {name} PASSWORD '{Verifier.of(password, secrets.token_bytes(SALT_BYTES))}'")
 
@@ -46,7 +46,7 @@ def _new_password() -> str:
     try:
         password = _ask("New password")
         if password != _ask("Again"):
-            raise Misuse("the passwords differ")
+            raise CommandError("the passwords differ")
     except click.Abort:
         return ""
     return password

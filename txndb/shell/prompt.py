@@ -23,7 +23,7 @@ _MARKS: Final = {"I": "", "T": "*", "E": "!"}
 _SECRET: Final = re.compile(r"\bpassword\s*(?:e?'|u&'|\$)|password=|://[^/\s]*:[^/\s]*@", re.IGNORECASE)
 
 
-class _DiscreetHistory(FileHistory):
+class _PasswordFreeHistory(FileHistory):
     """A history file that omits entries with a password, which are remembered for this session only."""
 
     def store_string(self, string: str) -> None:
@@ -36,7 +36,7 @@ def _history() -> History:
     path = os.environ.get("TXNDB_HISTORY") or os.path.expanduser("~/.txndb_history")
     try:
         with open(path, "a", encoding="utf-8"):
-            return _DiscreetHistory(path)
+            return _PasswordFreeHistory(path)
     except OSError:
         return InMemoryHistory()
 
@@ -98,9 +98,9 @@ def interact(runner: Runner) -> None:
 
     runner.typed_data = _copy_data
     while True:
-        kept, runner.buffer = runner.buffer and runner.buffer.rstrip("\n") + "\n", ""
+        unfinished, runner.buffer = runner.buffer and runner.buffer.rstrip("\n") + "\n", ""
         try:
-            for line in io.StringIO(session.prompt(prompt, default=kept) + "\n"):
+            for line in io.StringIO(session.prompt(prompt, default=unfinished) + "\n"):
                 runner.feed(line)
         except (KeyboardInterrupt, Failed):
             runner.buffer = ""

@@ -74,31 +74,31 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
     if not (path / "engine").is_dir():
         raise StoreError(f"{path} holds no node's data")
     with closing(DataDir.open(path)) as data:
-        body = RealEnvironment(data, make_time_source("auto"), NoPeers())
+        environment = RealEnvironment(data, make_time_source("auto"), NoPeers())
         try:
             with (
-                closing(body.open_engine()) as engine,
-                closing(QuorumRecovery(body, engine, lost, chosen)) as salvage,
+                closing(environment.open_engine()) as engine,
+                closing(QuorumRecovery(environment, engine, lost, chosen)) as recovery,
             ):
-                if not _tell(salvage):
-                    click.echo(f"Node {salvage.node} has nothing to recover.")
+                if not _print_findings(recovery):
+                    click.echo(f"Node {recovery.node} has nothing to recover.")
                 elif yes:
-                    count = len(salvage.recover())
+                    count = len(recovery.recover())
                     click.echo(f"{_WARNING}\nRanges recovered: {count}. Start the node again.")
                 else:
                     click.echo(f"{_WARNING}\nNothing was changed. To recover, repeat the command with --yes.")
         finally:
-            await body.close()
+            await environment.close()
 
 
-def _tell(salvage: QuorumRecovery) -> bool:
+def _print_findings(recovery: QuorumRecovery) -> bool:
     """Print the findings, and return whether any range can be recovered here."""
     from txndb.sql.catalog.store import NEXT_ID_KEY
 
-    findings = salvage.findings()
+    findings = recovery.findings()
     for one in findings:
         newest = datetime.fromtimestamp(physical_us(one.newest_ts) / 1e6, UTC)
-        click.echo(f"{_named(one.descriptor)} has no quorum.")
+        click.echo(f"{_describe_range(one.descriptor)} has no quorum.")
         click.echo(
             f"  Its newest commit here is of {newest:%Y-%m-%d %H:%M:%S.%f} UTC; later ones may be missing."
         )
@@ -112,12 +112,12 @@ def _tell(salvage: QuorumRecovery) -> bool:
             )
         if one.left_because:
             click.echo(f"  Not recovered here: {one.left_because}.")
-    for other in salvage.elsewhere():
-        click.echo(f"{_named(other)} has no quorum, and no replica here.")
+    for other in recovery.elsewhere():
+        click.echo(f"{_describe_range(other)} has no quorum, and no replica here.")
     return any(not one.left_because for one in findings)
 
 
-def _named(one: RangeDescriptor) -> str:
+def _describe_range(one: RangeDescriptor) -> str:
     def place(key: bytes) -> str:
         found = decode_table_prefix(key) or decode_table_prefix(
             key + encode_int(0)

@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Final
 
 from txndb.client import Connection, Cursor, DataError, Error
-from txndb.shell.arguments import Misuse, substitute, switch
+from txndb.shell.arguments import CommandError, substitute, switch
 from txndb.shell.copydata import file_data
 from txndb.shell.display import Display
 from txndb.shell.output import format_error
-from txndb.shell.script import NotText, Script, copy_lines, decoded
+from txndb.shell.script import NotTextError, Script, copy_lines, decoded
 from txndb.shell.statements import (
     bare_command,
     code_start,
@@ -81,7 +81,7 @@ class Runner:
     def run_file(self, path: str) -> None:
         """Run a script that is in a file."""
         if self._depth >= _INCLUDES_MAX:
-            raise Misuse("files include each other too deeply")
+            raise CommandError("files include each other too deeply")
         with open(path, "rb") as file:
             self.run_script(Script(decoded(file, path), path))
 
@@ -95,7 +95,7 @@ class Runner:
                 self.feed(line if line.endswith(("\n", "\r")) else line + "\n")
             if not is_blank(self.buffer):
                 self._run_part(self.buffer, code_start(self.buffer), len(self.buffer), script.line)
-        except NotText as error:
+        except NotTextError as error:
             self.warn(f"{error}\n")
             raise Failed from None
         finally:
@@ -151,13 +151,13 @@ class Runner:
         self,
         sql: str,
         data: Iterable[bytes] | None = None,
-        keep: Callable[[Iterable[bytes]], None] | None = None,
+        sink: Callable[[Iterable[bytes]], None] | None = None,
     ) -> bool:
         """Run a statement, show its outcome and return whether it succeeded. COPY reads `data` or writes to `sink`."""
         started, done = time.perf_counter(), False
         try:
             try:
-                self._send(sql, data, keep)
+                self._send(sql, data, sink)
             finally:
                 for notice in self.conn.notices:
                     self.warn(f"{self.script.place(self._line)}{notice}\n")
@@ -177,7 +177,7 @@ class Runner:
         return done
 
     def _send(
-        self, sql: str, data: Iterable[bytes] | None, keep: Callable[[Iterable[bytes]], None] | None
+        self, sql: str, data: Iterable[bytes] | None, sink: Callable[[Iterable[bytes]], None] | None
     ) -> None:
         if data is not None:
             try:
@@ -186,8 +186,8 @@ class Runner:
                 if error.sqlstate == "22021" and not error.hint:
                     error.hint = "Data in another encoding needs its name: COPY … WITH (ENCODING 'WIN1252')."
                 raise
-        elif keep is not None:
-            keep(self.conn.copy_out(sql))
+        elif sink is not None:
+            sink(self.conn.copy_out(sql))
         elif copies_out(sql):
             for chunk in self.conn.copy_out(sql):
                 self.display.write(chunk.decode(errors="replace"))
@@ -208,7 +208,7 @@ class Runner:
 
     def _tag(self, tag: str) -> None:
         self.names_stale |= tag.startswith(_CHANGES_NAMES)
-        if self.interactive or self.display.look.for_people:
+        if self.interactive or self.display.options.is_human_readable:
             self.warn(f"{tag}\n")
 
 

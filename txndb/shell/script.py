@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from txndb.shell.copydata import marked_as
 
 
-class NotText(Exception):
+class NotTextError(Exception):
     """A script is not valid UTF-8 text."""
 
 
@@ -43,7 +43,7 @@ def decoded(file: Iterable[bytes], name: str) -> Iterator[str]:
         try:
             yield raw.decode()
         except UnicodeDecodeError as error:
-            raise NotText(
+            raise NotTextError(
                 f"{name}:{number}: this is not UTF-8 text (byte 0x{raw[error.start]:02x}); save it as UTF-8,"
                 " or convert it, as with: iconv -f WINDOWS-1252 -t UTF-8"
             ) from None
@@ -59,7 +59,7 @@ def _must_be_narrow(first: bytes, name: str) -> None:
     unmarked = {0: "UTF-16BE", 1: "UTF-16LE"}.get(first.find(0), "UTF-8")
     encoding = marked_as(first) or unmarked
     if encoding != "UTF-8":
-        raise NotText(
+        raise NotTextError(
             f"{name}: this is {encoding} text; save it as UTF-8, or convert it: iconv -f {encoding} -t UTF-8"
         )
 

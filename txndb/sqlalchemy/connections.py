@@ -25,7 +25,7 @@ class PooledCursor(Cursor):
     """A cursor that holds all rows of its result."""
 
     def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
-        if parameters is not None and not parameters:  # Without parameters, the text may hold several statements.
+        if parameters is not None and not parameters:  # the text may hold several statements
             return super().execute(sql.replace("%%", "%"))
         return super().execute(sql, parameters)
 
@@ -77,10 +77,10 @@ class StreamingCursor(PooledCursor):
 class PooledConnection(Connection):
     """A connection that remembers the modes in which its transactions begin."""
 
-    def __init__(self, dialogue: ProtocolSession) -> None:
-        super().__init__(dialogue)
+    def __init__(self, session: ProtocolSession) -> None:
+        super().__init__(session)
         # Programs prepare a session when the pool makes it (SET search_path …), so the pool must see each new one.
-        dialogue.reconnects = False
+        session.reconnects = False
         self.modes: dict[str, str] = {}
         self.ended_count = 0
         self._cursor_numbers = itertools.count(1)
@@ -88,12 +88,12 @@ class PooledConnection(Connection):
     @property
     def broken(self) -> bool:
         """Whether the connection to the server is closed."""
-        return self._dialogue.wire.closed
+        return self._session.wire.closed
 
     def set_mode(self, aspect: str, words: str) -> None:
         """Set one of the transaction modes that BEGIN sends from now on."""
         self.modes[aspect] = words
-        self._dialogue.begin_with(" ".join(self.modes.values()))
+        self._session.begin_with(" ".join(self.modes.values()))
 
     def cursor(self) -> Cursor:
         self.must_be_open()
@@ -115,17 +115,17 @@ class PooledConnection(Connection):
 class AwaitingConnection(PooledConnection, AdaptedConnection):
     """A pooled connection that awaits instead of blocking. Its `driver_connection` is a `txndb.aio.Connection`."""
 
-    def __init__(self, dialogue: ProtocolSession) -> None:
-        super().__init__(dialogue)
-        self._connection: Any = aio.Connection(dialogue)
+    def __init__(self, session: ProtocolSession) -> None:
+        super().__init__(session)
+        self._connection: Any = aio.Connection(session)
 
     def _in_turn(self, steps: Steps[T]) -> T:
         result: T = await_(self._connection.in_turn(steps))
         return result
 
     def close(self) -> None:
-        await_(self._dialogue.close())
+        await_(self._session.close())
 
     def terminate(self) -> None:
         """Close where nothing can be awaited, as in the garbage collector."""
-        finish(self._dialogue.close(BLOCKING))
+        finish(self._session.close(BLOCKING))

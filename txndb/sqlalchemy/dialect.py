@@ -15,7 +15,7 @@ from sqlalchemy.engine import URL, Engine
 from sqlalchemy.util import await_
 
 import txndb
-from txndb.aio.waiting import Suspending
+from txndb.aio.waiting import AsyncioWaiter
 from txndb.client.dial import Dialer, dialer_for
 from txndb.client.protocol_session import ProtocolSession, read_arguments
 from txndb.client.target import Target
@@ -33,25 +33,25 @@ class _EmbeddedNodes:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._kept: dict[Target, Dialer] = {}
+        self._dialers: dict[Target, Dialer] = {}
 
     def dialer_for(self, target: Target) -> Dialer:
         if not target.embedded:
             return dialer_for(target)
         with self._lock:
-            if target not in self._kept:
-                self._kept[target] = dialer_for(target)
-            return self._kept[target].share()
+            if target not in self._dialers:
+                self._dialers[target] = dialer_for(target)
+            return self._dialers[target].share()
 
     def release(self, *_: object) -> None:
         with self._lock:
-            while self._kept:
-                self._kept.popitem()[1].close()
+            while self._dialers:
+                self._dialers.popitem()[1].close()
 
     def release_later(self) -> None:
         """Release the nodes in another thread. The garbage collector calls this, perhaps in the node's own thread or
         under the dialers' lock."""
-        if self._kept:
+        if self._dialers:
             threading.Thread(target=self.release, name="txndb-release").start()
 
 
@@ -99,16 +99,16 @@ class TxndbDialect(PGDialect):
         return PooledConnection(finish(self._open(BLOCKING, arguments)))
 
     async def _open(self, waiter: Waiter, arguments: dict[str, Any]) -> ProtocolSession:
-        target, manner = read_arguments(**arguments)
+        target, options = read_arguments(**arguments)
         dialer = await waiter.call(lambda: self._nodes.dialer_for(target), lambda unused: unused.close())
-        dialogue = await ProtocolSession.open(dialer, waiter, manner)
+        session = await ProtocolSession.open(dialer, waiter, options)
         if (deserialize := self._json_deserializer) is not None:
             for oid in _JSON_OIDS:
-                dialogue.loaders.register(oid, lambda raw: deserialize(raw.decode()))
+                session.loaders.register(oid, lambda raw: deserialize(raw.decode()))
         if self._native_inet_types is False:
             for oid in _NETWORK_OIDS:
-                dialogue.loaders.register(oid, bytes.decode)
-        return dialogue
+                session.loaders.register(oid, bytes.decode)
+        return session
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
         return isinstance(e, txndb.Error) and connection is not None and bool(connection.broken)
@@ -162,7 +162,7 @@ class AsyncTxndbDialect(TxndbDialect):
     poolclass = pool.AsyncAdaptedQueuePool
 
     def connect(self, *_: Any, **arguments: Any) -> Any:
-        return AwaitingConnection(await_(self._open(Suspending(), arguments)))
+        return AwaitingConnection(await_(self._open(AsyncioWaiter(), arguments)))
 
     def do_terminate(self, dbapi_connection: Any) -> None:
         dbapi_connection.terminate()

@@ -30,7 +30,7 @@ def run_transaction(
 
     `fn` gets a connection of an engine, or a session of a sessionmaker, and must not commit.
     """
-    replays = RetryPolicy(attempts)
+    retries = RetryPolicy(attempts)
 
     def attempt(connection: Connection) -> T:
         if callable(source):
@@ -46,10 +46,10 @@ def run_transaction(
                 try:
                     return attempt(connection)
                 except DBAPIError as error:
-                    if not replays.allow(error.orig):
+                    if not retries.allow(error.orig):
                         raise
                 connection.rollback()
-                time.sleep(replays.pause_s())
+                time.sleep(retries.pause_s())
 
 
 async def run_transaction_async(
@@ -59,7 +59,7 @@ async def run_transaction_async(
     attempts: int = ATTEMPTS_MAX,
 ) -> T:
     """Run a transaction as `run_transaction` does, for asyncio."""
-    replays = RetryPolicy(attempts)
+    retries = RetryPolicy(attempts)
 
     async def attempt(connection: Any) -> T:
         if callable(source):
@@ -75,10 +75,10 @@ async def run_transaction_async(
                 try:
                     return await attempt(connection)
                 except DBAPIError as error:
-                    if not replays.allow(error.orig):
+                    if not retries.allow(error.orig):
                         raise
                 await connection.rollback()
-                await asyncio.sleep(replays.pause_s())
+                await asyncio.sleep(retries.pause_s())
 
 
 def _engine_of(source: Any) -> Any:

@@ -54,23 +54,23 @@ class RealCluster:
         self._proxy = FaultProxy(self._pids, self.failures)
         self._nodes: list[LocalNode] = []
         self._sql_ports: list[int] = []
-        self._doors: list[str] = []
+        self._proxy_addresses: list[str] = []
         self._clock_files: list[Path] = []
         self._connections: list[Connection] = []
         for number in range(1, nodes + 1):
             port = free_port()
-            door = self._proxy.open_door(number, (HOST, port))
-            own = [*options, "--advertise", f"{HOST}:{door}"]
+            proxy_port = self._proxy.listen_for_peers(number, (HOST, port))
+            own = [*options, "--advertise", f"{HOST}:{proxy_port}"]
             environment: dict[str, str] = {}
             if clocks:
                 own += ["--clock", f"fixed:{ERROR_BOUND_US}"]
                 self._clock_files.append(directory / f"clock{number}")
                 environment = faked_clock(self._clock_files[-1])
-            self._doors.append(f"{HOST}:{door}")
+            self._proxy_addresses.append(f"{HOST}:{proxy_port}")
             home = directory / f"node{number}"
             node = LocalNode(number, home, own, rpc=f"{HOST}:{port}", environment=environment)
             self._nodes.append(node)
-            self._sql_ports.append(self._proxy.open_sql_door(number, partial(self._sql_address, number)))
+            self._sql_ports.append(self._proxy.listen_for_clients(number, partial(self._sql_address, number)))
         try:
             self._start()
         except BaseException:
@@ -82,7 +82,7 @@ class RealCluster:
         first.spawn()
         first.wait_ready()
         for node in others:
-            node.spawn([self._doors[0]])
+            node.spawn([self._proxy_addresses[0]])
         for node in others:
             node.wait_ready()
         wait_replicated(self._nodes)
@@ -147,7 +147,7 @@ class RealCluster:
         if it.is_running:
             it.stop()
         self._note(f"start node {node}")
-        it.spawn([door for n, door in enumerate(self._doors, 1) if n != node])
+        it.spawn([address for n, address in enumerate(self._proxy_addresses, 1) if n != node])
         it.wait_ready()
 
     def pause(self, node: int) -> None:
@@ -267,6 +267,6 @@ def faked_clock(offset_file: Path) -> dict[str, str]:
 def write_offset(path: Path, offset_us: int) -> None:
     """Replace a clock's offset atomically."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    beside = path.with_suffix(".new")
-    beside.write_text(f"{offset_us / 1e6:+.6f}\n")
-    beside.replace(path)
+    temporary = path.with_suffix(".new")
+    temporary.write_text(f"{offset_us / 1e6:+.6f}\n")
+    temporary.replace(path)

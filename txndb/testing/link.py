@@ -8,7 +8,7 @@ is there. Between two calls of the driver the world stands still.
 Invariants
 1. What happens depends on the world's seed and on what the program does, never on the real clock.
 2. A node that dies resets its connections; one that is paused or cut off from its peers is waited for, at most
-   `answer_bound_us` of virtual time.
+   `answer_timeout_us` of virtual time.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from txndb.sim.machine.loop import VirtualLoop
 from txndb.testing.retryfilter import RetryFilter
 
 WIRE_US: Final = 60
-ANSWER_BOUND_US: Final = 120_000_000
+ANSWER_TIMEOUT_US: Final = 120_000_000
 _NOWHERE: Final = Context()
 
 
@@ -78,14 +78,14 @@ class Link:
         server: PgServer,
         advance: Callable[[], None],
         failures: RetryFilter,
-        answer_bound_us: int = ANSWER_BOUND_US,
+        answer_timeout_us: int = ANSWER_TIMEOUT_US,
     ) -> None:
         assert host.incarnation is not None
         self._loop: VirtualLoop = host.shared.loop
         self._incarnation = host.incarnation
         self._advance = advance
         self._filter = failures
-        self._bound_us = answer_bound_us
+        self._timeout_us = answer_timeout_us
         self._received = bytearray()
         self._ended = False
         self._closed = False
@@ -113,7 +113,7 @@ class Link:
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         """Return received bytes, advancing virtual time until some arrive unless `flags` (MSG_DONTWAIT) is set."""
-        if not flags and not self.has_input(self._bound_us):
+        if not flags and not self.has_input(self._timeout_us):
             raise TimeoutError(errno.ETIMEDOUT, "no answer within the bound of virtual time")
         if not self._received:
             if flags and not self._ended:

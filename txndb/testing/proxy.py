@@ -51,11 +51,11 @@ class FaultProxy:
 
     # --- listeners
 
-    def open_door(self, node: int, address: tuple[str, int]) -> int:
+    def listen_for_peers(self, node: int, address: tuple[str, int]) -> int:
         """Listen on behalf of a node whose --rpc listener is (or will be) at `address`, and return the port."""
         return self._call(self._listen(lambda: _Front(self, node, address, None)))
 
-    def open_sql_door(self, node: int, address: Callable[[], tuple[str, int]]) -> int:
+    def listen_for_clients(self, node: int, address: Callable[[], tuple[str, int]]) -> int:
         """Listen for a node's SQL clients, whose transactions `failures` may fail, and return the port."""
         return self._call(self._listen(lambda: _Front(self, node, address(), RetryFilter(self.failures))))
 
@@ -106,7 +106,7 @@ class FaultProxy:
             else:
                 self._blocked.pop(link, None)
         for pipe in list(self._pipes):
-            pipe.look()
+            pipe.flush_if_unblocked()
 
     async def _set_delay(self, links: list[Link], seconds: float) -> None:
         for link in links:
@@ -121,7 +121,7 @@ class FaultProxy:
         self._blocked.clear()
         self._delay_s.clear()
         for pipe in list(self._pipes):
-            pipe.look()
+            pipe.flush_if_unblocked()
 
     async def _close(self) -> None:
         for server in self._servers:
@@ -137,13 +137,13 @@ class FaultProxy:
         """Return a link's delay in seconds."""
         return self._delay_s.get(link, 0.0)
 
-    def keep(self, pipe: _Pipe) -> None:
+    def register(self, pipe: _Pipe) -> None:
         self._pipes[pipe] = None
 
     def forget(self, pipe: _Pipe) -> None:
         self._pipes.pop(pipe, None)
 
-    def who_dialled(self, transport: asyncio.Transport) -> int:
+    def dialling_node(self, transport: asyncio.Transport) -> int:
         """Return the node whose process owns the other end of a connection, or 0 if no node does."""
         here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
         inode = socket_inode(there[1], here[1])
@@ -170,7 +170,7 @@ class _Pipe:
         self._dead: asyncio.TimerHandle | None = None
         self._late: deque[bytes] = deque()
         self._ended = False
-        proxy.keep(self)
+        proxy.register(self)
 
     def feed(self, data: bytes) -> None:
         """Forward bytes from the source, after the link's delay."""
@@ -199,7 +199,7 @@ class _Pipe:
         if self._dead is None:
             self._dead = asyncio.get_running_loop().call_later(DEAD_S, self.abort)
 
-    def look(self) -> None:
+    def flush_if_unblocked(self) -> None:
         """Forward the buffered bytes if the link is no longer blocked."""
         if self._held and not self._proxy.is_blocked(self.link) and not self._ended:
             self._sink.write(b"".join(self._held))
@@ -249,7 +249,7 @@ class _Front(asyncio.Protocol):
 
     async def _dial(self) -> None:
         assert self._transport is not None
-        dialler = self._proxy.who_dialled(self._transport) if self._filter is None else 0
+        dialler = self._proxy.dialling_node(self._transport) if self._filter is None else 0
         try:
             loop = asyncio.get_running_loop()
             upstream, _ = await loop.create_connection(lambda: _Back(self), *self._address)

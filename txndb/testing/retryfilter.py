@@ -78,7 +78,7 @@ class FailurePlan(msgspec.Struct):
         return True
 
 
-class _Answer(msgspec.Struct):
+class _PendingReady(msgspec.Struct):
     """The handling of one expected ReadyForQuery. `ready` is a response of the filter itself. Otherwise `before`
     precedes the server's ReadyForQuery, `status` replaces its status, and `silent` drops the server's other messages.
     """
@@ -128,7 +128,7 @@ class RetryFilter:
         self._own: list[bytes] = []
         """The filter's own responses to the incoming batch, while the block is failed."""
         self._ending = False
-        self._answers: deque[_Answer] = deque()
+        self._answers: deque[_PendingReady] = deque()
 
     # --- the client's side
 
@@ -175,14 +175,14 @@ class RetryFilter:
 
     def _query(self, verb: str, whole: bytes, out: list[bytes]) -> None:
         if not self._note(verb):
-            self._answers.append(_Answer())
+            self._answers.append(_PendingReady())
             out.append(whole)
         elif verb in _ENDS:
             self._in_block = False
             self._roll_back(out, before=error_bytes(_RETRY_FIELDS))
         else:
             self._failed = True
-            self._answers.append(_Answer(ready=error_bytes(_RETRY_FIELDS) + ready_bytes(b"E")))
+            self._answers.append(_PendingReady(ready=error_bytes(_RETRY_FIELDS) + ready_bytes(b"E")))
 
     def _execute(self, verb: str, whole: bytes, out: list[bytes]) -> None:
         if self._skipping:
@@ -196,21 +196,21 @@ class RetryFilter:
     def _sync(self, whole: bytes, out: list[bytes]) -> None:
         out.append(whole)
         if not self._skipping:
-            self._answers.append(_Answer())
+            self._answers.append(_PendingReady())
             return
         self._skipping = False
         if self._ending:
             # What the batch did before its COMMIT is answered by the server, then the failure, then a real rollback.
             self._ending = self._in_block = False
-            self._answers.append(_Answer(before=error_bytes(_RETRY_FIELDS), status=b"-"))
+            self._answers.append(_PendingReady(before=error_bytes(_RETRY_FIELDS), status=b"-"))
             self._roll_back(out)
         else:
             self._failed = True
-            self._answers.append(_Answer(before=error_bytes(_RETRY_FIELDS), status=b"E"))
+            self._answers.append(_PendingReady(before=error_bytes(_RETRY_FIELDS), status=b"E"))
 
     def _roll_back(self, out: list[bytes], before: bytes = b"") -> None:
         out.append(message(b"Q", b"ROLLBACK\0"))
-        self._answers.append(_Answer(before=before, silent=True))
+        self._answers.append(_PendingReady(before=before, silent=True))
 
     def _take_failed(self, kind: str, whole: bytes, out: list[bytes]) -> None:
         """Handle a message in a failed block. Only the end of the block reaches the server."""
@@ -218,14 +218,14 @@ class RetryFilter:
             if _verb(whole[5:-1]) in _ENDS:
                 self._end_failed(out, backend.command_complete("ROLLBACK"))
             else:
-                self._answers.append(_Answer(ready=error_bytes(_FAILED_FIELDS) + ready_bytes(b"E")))
+                self._answers.append(_PendingReady(ready=error_bytes(_FAILED_FIELDS) + ready_bytes(b"E")))
         elif kind == "S":
             own, self._own, self._skipping = b"".join(self._own), [], False
             if self._ending:
                 self._ending = False
                 self._end_failed(out, own)
             else:
-                self._answers.append(_Answer(ready=own + ready_bytes(b"E")))
+                self._answers.append(_PendingReady(ready=own + ready_bytes(b"E")))
         elif kind == "X":
             out.append(whole)
         elif not self._skipping:
@@ -258,7 +258,7 @@ class RetryFilter:
             return data
         out: list[bytes] = []
         for kind, whole in self._server.feed(data):
-            answer = self._answers[0] if self._answers else _Answer()
+            answer = self._answers[0] if self._answers else _PendingReady()
             if kind != _READY:
                 if not answer.silent:
                     out.append(whole)

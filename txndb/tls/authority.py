@@ -87,12 +87,12 @@ def _issue(authority: Identity | None, name: str, days: int, *extensions: x509.E
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
-    for extension in (*extensions, *(_pointer_to(authority.chain[0]) if authority else ())):
+    for extension in (*extensions, *(_authority_key_identifier(authority.chain[0]) if authority else ())):
         builder = builder.add_extension(extension, critical=False)
     return Identity([builder.sign(signer, hashes.SHA256())], key)
 
 
-def _pointer_to(issuer: x509.Certificate) -> list[x509.ExtensionType]:
+def _authority_key_identifier(issuer: x509.Certificate) -> list[x509.ExtensionType]:
     return [
         x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(one.value)
         for one in issuer.extensions

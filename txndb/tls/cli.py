@@ -27,7 +27,7 @@ _renew = click.option("--renew", is_flag=True, help="Replace the certificate and
 
 
 @contextmanager
-def _in_one_line() -> Iterator[None]:
+def _exit_on_error() -> Iterator[None]:
     try:
         yield
     except FileError as error:
@@ -53,7 +53,7 @@ def _authority(home: Path) -> Identity:
     return Identity.read(home / "ca.crt", home / "ca.key")
 
 
-def _hand_out(authority: Identity, files: dict[str, bytes], out: Path, renew: bool) -> None:
+def _write_certificate(authority: Identity, files: dict[str, bytes], out: Path, renew: bool) -> None:
     if not renew:
         _must_be_new(out, files, "--renew replaces it.")
     trusted = out / "ca.crt"
@@ -74,7 +74,7 @@ def command() -> None:
 @click.option("--days", type=_DAYS, default=3650, show_default=True, help="How long it is valid.")
 def ca(home: Path, days: int) -> None:
     """Make the cluster's authority. No node needs its key: keep it elsewhere."""
-    with _in_one_line():
+    with _exit_on_error():
         files = files_of(new_authority(days), "ca")
         _must_be_new(home, files, "A new authority needs another directory.")
         _write(home, files)
@@ -88,9 +88,9 @@ def ca(home: Path, days: int) -> None:
 @_renew
 def node(hosts: tuple[str, ...], home: Path, out: Path, days: int, renew: bool) -> None:
     """Make a directory for --certs. HOSTS: the names and addresses that clients dial, beside loopback."""
-    with _in_one_line():
+    with _exit_on_error():
         authority = _authority(home)
-        _hand_out(authority, files_of(new_node(authority, hosts, days), "node"), out, renew)
+        _write_certificate(authority, files_of(new_node(authority, hosts, days), "node"), out, renew)
 
 
 @command.command()
@@ -101,10 +101,10 @@ def node(hosts: tuple[str, ...], home: Path, out: Path, days: int, renew: bool) 
 @_renew
 def client(role: str, home: Path, out: Path, days: int, renew: bool) -> None:
     """Make a certificate that logs in as ROLE. The .pk8 file is the key as JDBC reads it."""
-    with _in_one_line():
+    with _exit_on_error():
         authority = _authority(home)
         made = new_client(authority, role, days)
         stem = f"client.{quote(role, safe='')}"
-        _hand_out(
+        _write_certificate(
             authority, {**files_of(made, stem), f"{stem}.pk8": made.key_bytes(Encoding.DER)}, out, renew
         )

@@ -73,7 +73,7 @@ class Identity:
     def key_bytes(self, encoding: Encoding = Encoding.PEM) -> bytes:
         return self.key.private_bytes(encoding, PrivateFormat.PKCS8, serialization.NoEncryption())
 
-    def show_in(self, context: ssl.SSLContext) -> None:
+    def load_into(self, context: ssl.SSLContext) -> None:
         """Load this identity into a context. `ssl` reads keys only from files, so it gets a temporary one, encrypted
         with a password that is never written."""
         password = secrets.token_hex().encode()

@@ -23,7 +23,7 @@ class Tunnel:
         serves = context.protocol == ssl.PROTOCOL_TLS_SERVER
         self.session = context.wrap_bio(self._in, self._out, serves, server_name)
 
-    def shake(self, received: bytes) -> bool:
+    def handshake(self, received: bytes) -> bool:
         """Continue the handshake and return whether it is complete. `decrypt` returns any data that followed it."""
         self._in.write(received)
         try:
@@ -32,15 +32,15 @@ class Tunnel:
             return False
         return True
 
-    def owed(self) -> bytes:
+    def take_output(self) -> bytes:
         """Return the handshake and alert bytes that must be sent."""
         return self._out.read()
 
-    def seal(self, data: bytes | bytearray | memoryview) -> bytes:
+    def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         self.session.write(data)
         return self._out.read()
 
-    def open(self, received: bytes) -> bytes:
+    def decrypt(self, received: bytes) -> bytes:
         """Return the plain text of all records that are now complete."""
         waiting = self._in
         waiting.write(received)
@@ -55,7 +55,7 @@ class Tunnel:
             pieces.append(piece)
         return b"".join(pieces)
 
-    def goodbye(self) -> bytes:
+    def close_notify(self) -> bytes:
         """Return the close_notify alert, which shows that nothing was truncated. The peer's reply is not awaited."""
         with contextlib.suppress(ssl.SSLError):
             self.session.unwrap()

@@ -26,7 +26,7 @@ import msgspec
 
 from txndb.client import Error
 from txndb.errors import SqlError
-from txndb.tools.lines import Line, OwnLine
+from txndb.tools.connections import BenchConnection, DriverConnection
 
 WARM_UP_S: Final = 0.5
 LOAD_BATCH_ROWS: Final = 1000
@@ -58,13 +58,13 @@ class StatementError(Exception):
         self.sqlstate = sqlstate
 
 
-def open_line(url: str) -> Line:
+def open_connection(url: str) -> BenchConnection:
     """Open a connection through libpq if psycopg is installed, or else through txndb's driver."""
     try:
-        from txndb.tools.libpq import LibpqLine
+        from txndb.tools.libpq import LibpqConnection
     except ImportError:
-        return OwnLine(url)
-    return LibpqLine(url)
+        return DriverConnection(url)
+    return LibpqConnection(url)
 
 
 class Client:
@@ -79,65 +79,65 @@ class Client:
         self.first_error = ""
         self._url = url
         self._statements: list[tuple[bytes, bytes]] = []
-        self._line = open_line(url)
+        self._connection = open_connection(url)
 
     def prepare(self, name: str, sql: str) -> bytes:
         """Prepare a statement, and return the name to run it by."""
         key = name.encode()
         self._statements.append((key, sql.encode()))
-        self._line.prepare(key, sql.encode())
+        self._connection.prepare(key, sql.encode())
         return key
 
     def run(self, statement: bytes, *params: int | str) -> int:
         """Run a prepared statement and count its rows; `StatementError` if it fails."""
         try:
-            return self._line.run(statement, [str(param).encode() for param in params])
+            return self._connection.run(statement, [str(param).encode() for param in params])
         except Error as error:
             raise StatementError(error.sqlstate.encode(), error.message) from error
 
     def simple(self, sql: bytes) -> None:
         """Run BEGIN, COMMIT or ROLLBACK."""
         try:
-            self._line.execute(sql)
+            self._connection.execute(sql)
         except Error as error:
             raise StatementError(error.sqlstate.encode(), error.message) from error
 
-    def give_up(self) -> None:
+    def reset(self) -> None:
         """After a failure, roll back the transaction, or reconnect if the connection is broken."""
-        if self._line.broken:
-            self._line.close()
-            self._line = open_line(self._url)
+        if self._connection.broken:
+            self._connection.close()
+            self._connection = open_connection(self._url)
             for name, sql in self._statements:
-                self._line.prepare(name, sql)
-        elif not self._line.idle:
+                self._connection.prepare(name, sql)
+        elif not self._connection.idle:
             self.simple(b"ROLLBACK")
 
     def close(self) -> None:
-        self._line.close()
+        self._connection.close()
 
 
 class Workload(Protocol):
     """Tables, and one transaction on them."""
 
-    def load(self, connection: Line, rows: int) -> None:
+    def load(self, connection: BenchConnection, rows: int) -> None:
         """Create and fill the tables."""
 
     def transaction(self, client: Client) -> Callable[[], None]:
         """Prepare what is needed on a client; the returned function runs one transaction once."""
 
 
-def is_txndb(connection: Line) -> bool:
+def is_txndb(connection: BenchConnection) -> bool:
     """Whether the server is txndb, by the version it reports."""
     return "txndb" in connection.version
 
 
-def create(connection: Line, table: str, columns: str) -> None:
+def create(connection: BenchConnection, table: str, columns: str) -> None:
     """Create a table, dropping an existing one."""
     connection.execute(f"DROP TABLE IF EXISTS {table}".encode())
     connection.execute(f"CREATE TABLE {table} ({columns})".encode())
 
 
-def fill(connection: Line, table: str, rows: Sequence[tuple[object, ...]]) -> None:
+def fill(connection: BenchConnection, table: str, rows: Sequence[tuple[object, ...]]) -> None:
     """Load rows in several transactions, so that no one of them grows large."""
     for begin in range(0, len(rows), LOAD_BATCH_ROWS):
         lines = ["\t".join(map(str, row)) + "\n" for row in rows[begin : begin + LOAD_BATCH_ROWS]]
@@ -147,7 +147,7 @@ def fill(connection: Line, table: str, rows: Sequence[tuple[object, ...]]) -> No
 class Insert:
     """One new row a transaction; keys of different clients are far apart, as hashed or client-prefixed ones are."""
 
-    def load(self, connection: Line, rows: int) -> None:
+    def load(self, connection: BenchConnection, rows: int) -> None:
         create(connection, "bench_insert", "id BIGINT PRIMARY KEY, value TEXT NOT NULL")
 
     def transaction(self, client: Client) -> Callable[[], None]:
@@ -169,7 +169,7 @@ class _Rows:
     def __init__(self) -> None:
         self.rows = 0
 
-    def load(self, connection: Line, rows: int) -> None:
+    def load(self, connection: BenchConnection, rows: int) -> None:
         self.rows = rows
         create(connection, "bench_rows", "id INT PRIMARY KEY, number BIGINT NOT NULL, value TEXT NOT NULL")
         fill(connection, "bench_rows", [(i, 0, "v" * 100) for i in range(rows)])
@@ -206,7 +206,7 @@ class Bank:
     def __init__(self) -> None:
         self.half = 0
 
-    def load(self, connection: Line, rows: int) -> None:
+    def load(self, connection: BenchConnection, rows: int) -> None:
         self.half = max(1, rows // 2)
         create(connection, "bench_bank", "id INT PRIMARY KEY, balance BIGINT NOT NULL")
         if is_txndb(connection):
@@ -234,7 +234,7 @@ class Tpcb:
     def __init__(self) -> None:
         self.rows = self.branches = self.tellers = 0
 
-    def load(self, connection: Line, rows: int) -> None:
+    def load(self, connection: BenchConnection, rows: int) -> None:
         self.rows, self.branches = rows, max(1, rows // ROWS_PER_BRANCH)
         self.tellers = 10 * self.branches
         for name, count in (("accounts", rows), ("tellers", self.tellers), ("branches", self.branches)):
@@ -282,24 +282,24 @@ def run_bench(name: str, urls: Sequence[str], clients: int, seconds: float, rows
     """Load, warm up, measure. Clients are spread over the URLs."""
     workload = make_workload(name)
     try:
-        with closing(open_line(urls[0])) as connection:
+        with closing(open_connection(urls[0])) as connection:
             workload.load(connection, rows)
-        crew = [Client(urls[i % len(urls)], i) for i in range(clients)]
+        workers = [Client(urls[i % len(urls)], i) for i in range(clients)]
     except Error as e:
         raise SqlError(e.sqlstate or "08006", f"cannot prepare the benchmark: {str(e).strip()}") from None
     gate = threading.Barrier(clients + 1)
     threads = [
         threading.Thread(target=_drive, args=(client, workload, gate, seconds), daemon=True)
-        for client in crew
+        for client in workers
     ]
     for thread in threads:
         thread.start()
     gate.wait()
     for thread in threads:
         thread.join()
-    for client in crew:
+    for client in workers:
         client.close()
-    return _summary(name, crew, seconds)
+    return _summary(name, workers, seconds)
 
 
 def _drive(client: Client, workload: Workload, gate: threading.Barrier, seconds: float) -> None:
@@ -325,7 +325,7 @@ def _one(client: Client, once: Callable[[], None], end_s: float) -> bool:
         except StatementError as e:
             error = e
         try:
-            client.give_up()
+            client.reset()
         except (StatementError, Error) as e:
             error = StatementError(b"08006", str(e))
             time.sleep(0.1)  # The server is down; do not dial it in a tight loop.
@@ -338,19 +338,19 @@ def _one(client: Client, once: Callable[[], None], end_s: float) -> bool:
             return False
 
 
-def _summary(name: str, crew: Sequence[Client], seconds: float) -> BenchResult:
-    latencies_s = sorted(latency for client in crew for latency in client.latencies_s)
+def _summary(name: str, workers: Sequence[Client], seconds: float) -> BenchResult:
+    latencies_s = sorted(latency for client in workers for latency in client.latencies_s)
     return BenchResult(
         workload=name,
-        clients=len(crew),
+        clients=len(workers),
         seconds=seconds,
         transactions=len(latencies_s),
         tps=round(len(latencies_s) / seconds, 1),
         p50_ms=round(1000 * percentile(latencies_s, 0.50), 3),
         p99_ms=round(1000 * percentile(latencies_s, 0.99), 3),
-        errors=sum(client.errors for client in crew),
-        retries=sum(client.retries for client in crew),
-        first_error=next((client.first_error for client in crew if client.first_error), ""),
+        errors=sum(client.errors for client in workers),
+        retries=sum(client.retries for client in workers),
+        first_error=next((client.first_error for client in workers if client.first_error), ""),
     )
 
 

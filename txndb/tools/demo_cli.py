@@ -44,7 +44,7 @@ def run_demo(
             _report(result, as_json, restarted=not grow)
             ok = result.ok
             if not as_json:
-                _afterwards(ctx, cluster.nodes[0].url, execute)
+                _run_sql_or_shell(ctx, cluster.nodes[0].url, execute)
     finally:
         if ok:
             shutil.rmtree(directory)
@@ -68,9 +68,9 @@ def _grow(cluster: LocalCluster, as_json: bool) -> DemoResult:
     from rich.live import Live
 
     from txndb.tools.demo import Demo
-    from txndb.tools.grow import SPLITS, Growing
+    from txndb.tools.grow import SPLITS, GrowScenario
 
-    story = Growing()
+    story = GrowScenario()
     run = Demo(cluster, math.inf, kill=False, story=story.play, splits=SPLITS)
     if as_json:
         return asyncio.run(run.run(lambda _: None))
@@ -118,7 +118,7 @@ def _report(result: DemoResult, as_json: bool, *, restarted: bool) -> None:
     click.secho("ok" if result.ok else "NOT OK", fg="green" if result.ok else "red", bold=True)
 
 
-def _afterwards(ctx: click.Context, url: str, execute: str | None) -> None:
+def _run_sql_or_shell(ctx: click.Context, url: str, execute: str | None) -> None:
     """Run `-e SQL`, or open the shell on a terminal: the `sql` command of the program this one is part of."""
     if execute is None and not (sys.stdin.isatty() and sys.stdout.isatty()):
         return

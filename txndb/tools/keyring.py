@@ -35,7 +35,7 @@ class Keyring:
         }
         self.monitoring = ssl.create_default_context(cafile=directory / "ca.crt")
         self.monitoring.check_hostname = False
-        monitoring.show_in(self.monitoring)
+        monitoring.load_into(self.monitoring)
 
     def certificates(self) -> Certificates:
         """Return the node certificates, with which a tool can call nodes as a peer."""

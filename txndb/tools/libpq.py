@@ -25,7 +25,7 @@ def _check(result: pq.abc.PGresult) -> int:
     return result.ntuples
 
 
-class LibpqLine:
+class LibpqConnection:
     """A `BenchConnection` through libpq, whose blocking calls release the GIL."""
 
     def __init__(self, url: str) -> None:

@@ -14,7 +14,7 @@ import pytest
 
 from txndb.checkers.history import History
 from txndb.client import Error
-from txndb.testing.jepsen.client import Answer, WireClient, WireConnection
+from txndb.testing.jepsen.client import StatementResult, WireClient, WireConnection
 from txndb.testing.jepsen.fleet import Fleet, Setup, State
 from txndb.testing.jepsen.links import ProxyLinks
 
@@ -44,7 +44,7 @@ def test_a_killed_node_comes_back_where_it_was(fleet: Fleet) -> None:
     (gateway,) = fleet.gateways()
     fleet.kill(1)
     assert fleet.state(1) is State.DOWN and fleet.gateways() == [gateway], "clients may go on trying"
-    assert fleet.mend() and fleet.gateways() == [gateway] and fleet.problems == []
+    assert fleet.restart_down_nodes() and fleet.gateways() == [gateway] and fleet.problems == []
     assert fleet.leaders() in ([1], []) and len(fleet.running()) == 1
 
 
@@ -57,20 +57,20 @@ def test_a_node_that_ends_itself_is_a_finding_unless_it_may(fleet: Fleet) -> Non
         assert process is not None and fleet.problems == []
         os.kill(process.pid, signal.SIGKILL)  # as if by itself: the fleet did not do it
         process.wait()
-        fleet.notice()
+        fleet.detect_exits()
         assert fleet.state(1) is State.DOWN
         assert not fleet.undisturbed(1, came_up_s, came_up_s), "a client sees the end before it is noticed"
         if excuse:
-            assert fleet.mend()
+            assert fleet.restart_down_nodes()
     assert len(fleet.problems) == 1 and "node 1 ended itself (-9)" in fleet.problems[0]
     fleet.problems.clear()
-    assert fleet.mend()
+    assert fleet.restart_down_nodes()
 
 
 @pytest.mark.process
 def test_a_graceful_stop_ends_with_status_0(fleet: Fleet) -> None:
     assert fleet.stop(1) == 0 and fleet.state(1) is State.DOWN
-    assert fleet.mend()
+    assert fleet.restart_down_nodes()
 
 
 class Speechless:
@@ -82,10 +82,10 @@ class Speechless:
     def __init__(self, error: Error) -> None:
         self._error = error
 
-    async def ask(self, sql: str, params: tuple[Any, ...]) -> Answer:
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult:
         if sql == "COMMIT":
             raise self._error
-        return Answer(sql, [])
+        return StatementResult(sql, [])
 
     def close(self) -> None:
         """Nothing is open."""
@@ -129,6 +129,6 @@ def test_a_commit_without_a_definite_answer_is_in_doubt(
 
     client = asyncio.run(story())
     assert counts == counted and [op.type for op in history.ops] == ["invoke", counted[-1]]
-    doubts = [(one.index, one.node) for one in client.doubts]
-    assert doubts == ([(0, 3)] if counted[-1] == "info" else [])
-    assert all(0 <= one.from_s <= one.to_s <= time.monotonic() - began_s for one in client.doubts)
+    unknown_outcomes = [(one.index, one.node) for one in client.unknown_outcomes]
+    assert unknown_outcomes == ([(0, 3)] if counted[-1] == "info" else [])
+    assert all(0 <= one.from_s <= one.to_s <= time.monotonic() - began_s for one in client.unknown_outcomes)

@@ -72,7 +72,7 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
     """The greatest effect that each nemesis had. Faults are short, so that each has its turn, and strong."""
     effects: dict[str, float] = {}
 
-    class Watched(nemesis.Scene):
+    class Watched(nemesis.FaultContext):
         kind = ""
 
         @contextmanager
@@ -86,7 +86,7 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
             if self.kind in EFFECTS:
                 effects[self.kind] = max(effects.get(self.kind, 0.0), EFFECTS[self.kind](self.fleet))
 
-    monkeypatch.setattr(nemesis, "Scene", Watched)
+    monkeypatch.setattr(nemesis, "FaultContext", Watched)
     monkeypatch.setattr(nemesis, "HOLD_S", (1.0, 1.5))
     monkeypatch.setattr(nemesis, "PAUSE_S", (0.1, 0.4))
     monkeypatch.setattr(nemesis, "_LOSSES", (30,))
@@ -99,9 +99,9 @@ def go_on_until_each_has_ended(kinds, monkeypatch):
     left, none_left = set(kinds), threading.Event()
     end, stop = nemesis.Journal.end, nemesis.Nemesis.stop
 
-    def on_end(journal, happening):
-        end(journal, happening)
-        left.discard(happening.kind)
+    def on_end(journal, entry):
+        end(journal, entry)
+        left.discard(entry.kind)
         if not left:
             none_left.set()
 
@@ -149,7 +149,7 @@ def test_delays_make_every_write_slow(
 ) -> None:
     """Through the proxy, where the kernel has no netem."""
     monkeypatch.setattr(nemesis, "HOLD_S", (2.5, 2.5))  # one delay, in which many a write has time to end
-    monkeypatch.setattr(nemesis, "_some_links", lambda scene: halves([1], [2, 3]) + halves([2], [3]))
+    monkeypatch.setattr(nemesis, "_some_links", lambda context: halves([1], [2, 3]) + halves([2], [3]))
     code, report = jepsen(tmp_path, "register", "delay", 3, 3)
     assert code == 0, [(one["failure"], one["violations"]) for one in report["rounds"]]
     assert report["operations"]["ok"] > 20 and set(report["faults"]) == {"delay"}

@@ -10,7 +10,7 @@ import msgspec
 from txndb.checkers.history import History
 from txndb.checkers.reader import read_history
 from txndb.testing.jepsen.fleet import tracebacks
-from txndb.testing.jepsen.nemesis import Happening, Journal
+from txndb.testing.jepsen.nemesis import Journal, JournalEntry
 from txndb.testing.jepsen.plot import LEFT, RIGHT, WIDTH, draw, points
 from txndb.testing.jepsen.report import by_f, fault_counts, longest_gap_ms, lost_writes
 from txndb.testing.jepsen.run import line_of
@@ -35,7 +35,7 @@ def test_numbers_of_a_report() -> None:
     assert by_f(ops) == {"txn": {"ok": 2, "fail": 0, "info": 1}}
     assert lost_writes("append", ops) == 0, "what nobody acknowledged may be gone"
     assert longest_gap_ms(ops, 0.0, 3.0) == 2_049
-    assert fault_counts([Happening(0, 1, "kill", ""), Happening(0, 0, "note", "")]) == {"kill": 1}
+    assert fault_counts([JournalEntry(0, 1, "kill", ""), JournalEntry(0, 0, "note", "")]) == {"kill": 1}
 
 
 def test_an_acknowledged_append_that_the_last_read_misses_is_lost() -> None:
@@ -62,8 +62,8 @@ def test_the_history_is_one_that_check_reads() -> None:
 
 
 def test_the_picture_has_points_lines_and_bands() -> None:
-    faults = [Happening(0.5, 1.5, "kill", "nodes <1>"), Happening(1.0, 0.0, "partition", "still on")]
-    picture = draw("append & more", history().ops, [*faults, Happening(1, 1, "note", "healed")])
+    faults = [JournalEntry(0.5, 1.5, "kill", "nodes <1>"), JournalEntry(1.0, 0.0, "partition", "still on")]
+    picture = draw("append & more", history().ops, [*faults, JournalEntry(1, 1, "note", "healed")])
     root = ElementTree.fromstring(picture)
     tags = [element.tag.rpartition("}")[2] for element in root.iter()]
     assert tags.count("circle") == 3 and tags.count("polyline") == 3
@@ -91,7 +91,7 @@ def test_the_journal_is_a_file_of_lines(tmp_path: Path) -> None:
         ("note", "note"),
         ("end", "kill"),
     ]
-    assert journal.happenings[0] is fault and fault.to_s >= fault.from_s > 0
+    assert journal.entries[0] is fault and fault.to_s >= fault.from_s > 0
 
 
 STAMP = "2026-11-20T17:02:46.122Z"

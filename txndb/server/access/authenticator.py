@@ -25,7 +25,7 @@ class WrongPassword(SqlError):
         self.reason = reason
 
 
-async def _nobody(name: str) -> None:
+async def _find_no_role(name: str) -> None:
     """Find no role. This is the default for a server without a catalog."""
 
 
@@ -39,19 +39,19 @@ class Authenticator:
     def __init__(
         self,
         rules: Callable[[], list[Rule]],
-        find: Callable[[str], Awaitable[Login | None]] = _nobody,
+        find: Callable[[str], Awaitable[Login | None]] = _find_no_role,
         event: Callable[[str], None] = lambda _: None,
         secret: bytes = b"",
         *,
-        tells_all: bool = False,
+        logs_successes: bool = False,
     ) -> None:
         self._rules = rules
         self.find = find
         self.event = event
         self._secret = secret
-        self._tells_all = tells_all
-        self._brake = LoginThrottle()
-        self._seldom = RateLimitedLog()
+        self._logs_successes = logs_successes
+        self._throttle = LoginThrottle()
+        self._log_limiter = RateLimitedLog()
         self.refusals = 0
 
     async def method_for(self, client: Client, *, may_trust: bool = True) -> str:
@@ -71,7 +71,7 @@ class Authenticator:
         rules = self._rules()
         login = await self.find(client.user) if any(rule.needs_memberships for rule in rules) else None
         member_of = login.member_of if login else frozenset()
-        rule = next((rule for rule in rules if rule.fits(client, member_of)), None)
+        rule = next((rule for rule in rules if rule.matches(client, member_of)), None)
         if rule is not None and rule.method != "reject":
             return rule
         raise sql_error(
@@ -88,25 +88,25 @@ class Authenticator:
         salt = hmac.digest(self._secret, user.encode(), "sha256")[:SALT_BYTES]
         return Verifier(ITERATIONS, salt, bytes(32), bytes(32))
 
-    async def judge(self, client: Client, login: Login | None, *, proved: bool) -> None:
+    async def check_password(self, client: Client, login: Login | None, *, proved: bool) -> None:
         """Wait for the login throttle, then raise `WrongPassword` unless the password was proved and is valid."""
         if login is None or login.verifier is None:
             reason = "the role has no password" if login else "no such role"
         else:
             reason = "wrong password" if not proved else "the password has expired" if login.expired else ""
-        await self._brake.hold(client.host, client.user, right=not reason)
+        await self._throttle.wait_for_turn(client.host, client.user, correct=not reason)
         if reason:
             raise WrongPassword(client.user, reason)
 
-    def tls_failed(self, port: str, host: str, reason: str) -> None:
-        if self._seldom.is_due((port, host, reason)):
+    def log_tls_failure(self, port: str, host: str, reason: str) -> None:
+        if self._log_limiter.is_due((port, host, reason)):
             self.event(f"audit: TLS failed port={port} host={host} reason={quoted(reason)}")
 
-    def admitted(self, port: str, client: Client, method: str) -> None:
-        if self._tells_all:
+    def log_login(self, port: str, client: Client, method: str) -> None:
+        if self._logs_successes:
             self.event(f"audit: login {_described(port, client)} method={method}")
 
-    def refused(self, port: str, client: Client, error: TxndbError) -> None:
+    def log_refusal(self, port: str, client: Client, error: TxndbError) -> None:
         self.refusals += 1
         reason = error.reason if isinstance(error, WrongPassword) else error.message
         self.event(

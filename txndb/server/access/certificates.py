@@ -29,7 +29,7 @@ TOKEN_CHARS_MIN: Final = 16
 
 
 def _context(
-    own: Identity, roots: bytes, demand: ssl.VerifyMode, protocol: str, *, dials: bool = False
+    own: Identity, roots: bytes, verify_mode: ssl.VerifyMode, protocol: str, *, dials: bool = False
 ) -> ssl.SSLContext:
     # The certificate checks of create_default_context differ between Python versions, so it is not used.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT if dials else ssl.PROTOCOL_TLS_SERVER)
@@ -37,15 +37,15 @@ def _context(
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     if not dials:
         context.num_tickets = 0  # Without session resumption, each connection presents its certificate.
-    context.verify_mode = demand
+    context.verify_mode = verify_mode
     context.hostname_checks_common_name = False
     context.load_verify_locations(cadata=roots.decode())
     context.set_alpn_protocols([protocol])
-    own.show_in(context)
+    own.load_into(context)
     return context
 
 
-class Mutual:
+class MutualTls:
     """Mutual TLS, in which both ends present a node certificate."""
 
     def __init__(self, own: Identity, roots: bytes) -> None:
@@ -55,17 +55,17 @@ class Mutual:
         self.dialling = _context(own, roots, ssl.CERT_REQUIRED, "h2", dials=True)
 
     @classmethod
-    def private(cls) -> Mutual:
+    def private(cls) -> MutualTls:
         """Create a configuration with fresh keys that only this process has."""
         authority = new_authority(_FOR_EVER_DAYS)
         return cls(new_node(authority, (), _FOR_EVER_DAYS), as_pem(authority.chain))
 
-    def try_out(self) -> None:
+    def self_test(self) -> None:
         """Perform a handshake with itself, and raise the `ssl.SSLError` that any other node would get."""
         caller, listener = Tunnel(self.dialling, NODE_NAME), Tunnel(self.listening)
-        caller.shake(b"")
-        while not listener.shake(caller.owed()):
-            caller.shake(listener.owed())
+        caller.handshake(b"")
+        while not listener.handshake(caller.take_output()):
+            caller.handshake(listener.take_output())
 
 
 class Certificates:
@@ -73,29 +73,29 @@ class Certificates:
 
     def __init__(self, directory: Path) -> None:
         roots = read_certificates(directory / "ca.crt")
-        node = shown = Identity.read(directory / "node.crt", directory / "node.key")
+        node = server_identity = Identity.read(directory / "node.crt", directory / "node.key")
         try:
-            self.peers = Mutual(node, as_pem(roots))
-            self.peers.try_out()
+            self.peers = MutualTls(node, as_pem(roots))
+            self.peers.self_test()
         except OSError as error:
             raise FileError(
                 f"{directory / 'node.crt'} does not pass as a node's: {reason_of(error)}",
                 hint=f"It must be signed by ca.crt, for servers and clients, with the DNS name {NODE_NAME}.",
             ) from None
         if (directory / "server.crt").exists():
-            shown = Identity.read(directory / "server.crt", directory / "server.key")
-        apart = directory / "client-ca.crt"
-        of_clients = as_pem(read_certificates(apart) if apart.exists() else roots)
+            server_identity = Identity.read(directory / "server.crt", directory / "server.key")
+        client_ca = directory / "client-ca.crt"
+        client_roots = as_pem(read_certificates(client_ca) if client_ca.exists() else roots)
         try:
-            self.sql = _context(shown, of_clients, ssl.CERT_OPTIONAL, POSTGRESQL)
-            self.http = _context(shown, of_clients, ssl.CERT_OPTIONAL, "http/1.1")
+            self.sql = _context(server_identity, client_roots, ssl.CERT_OPTIONAL, POSTGRESQL)
+            self.http = _context(server_identity, client_roots, ssl.CERT_OPTIONAL, "http/1.1")
         except OSError as error:
             raise FileError(f"cannot use {directory / 'server.crt'}: {reason_of(error)}") from None
-        self.end_point = end_point(shown.chain[0].public_bytes(Encoding.DER))
+        self.end_point = end_point(server_identity.chain[0].public_bytes(Encoding.DER))
         self.token = _token(directory / "monitoring.token")
         issuers = [root for root in roots if root.subject == node.chain[-1].issuer]
         self.expires_s = min(
-            one.not_valid_after_utc.timestamp() for one in (*node.chain, *shown.chain, *issuers)
+            one.not_valid_after_utc.timestamp() for one in (*node.chain, *server_identity.chain, *issuers)
         )
 
 

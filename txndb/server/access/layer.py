@@ -26,13 +26,13 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         below: asyncio.Transport,
         tunnel: Tunnel,
         on_failure: Callable[[str], None],
-        objection: Callable[[Tunnel], str] = lambda _: "",
+        check_peer: Callable[[Tunnel], str] = lambda _: "",
     ) -> None:
         self.tunnel = tunnel
         self._below = below
         self._above = cast(asyncio.Protocol, below.get_protocol())
         self._on_failure = on_failure
-        self._objection = objection
+        self._check_peer = check_peer
         self._open = False
         self._early = b""
         below.set_protocol(self)
@@ -41,26 +41,26 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def data_received(self, data: bytes) -> None:
         try:
-            data = self.tunnel.open(data) if self._open else self._shake(data)
+            data = self.tunnel.decrypt(data) if self._open else self._handshake(data)
         except ssl.SSLError as error:
             self._open = False
-            self._send(self.tunnel.owed())
+            self._send(self.tunnel.take_output())
             self._on_failure(reason_of(error))
             self._below.abort()
             return
         if data:
             self._above.data_received(data)
 
-    def _shake(self, data: bytes) -> bytes:
-        complete = self.tunnel.shake(data)
-        self._send(self.tunnel.owed())
+    def _handshake(self, data: bytes) -> bytes:
+        complete = self.tunnel.handshake(data)
+        self._send(self.tunnel.take_output())
         if not complete:
             return b""
-        if reason := self._objection(self.tunnel):
+        if reason := self._check_peer(self.tunnel):
             raise ssl.SSLError(0, reason)
         self._open = True
         self.write(self._early)
-        return self.tunnel.open(b"")
+        return self.tunnel.decrypt(b"")
 
     def _send(self, data: bytes) -> None:
         if data and not self._below.is_closing():
@@ -88,13 +88,13 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._early += data
             return
         try:
-            self._below.write(self.tunnel.seal(data))
+            self._below.write(self.tunnel.encrypt(data))
         except ssl.SSLError:
             self._below.abort()
 
     def close(self) -> None:
         if self._open:
-            self._send(self.tunnel.goodbye())
+            self._send(self.tunnel.close_notify())
         self._below.close()
 
     def abort(self) -> None:

@@ -27,20 +27,20 @@ class ReloadingFile(Generic[T]):
         self._event = event
         self._stamps = [stamp(path) for path in paths]
         self._value = make()
-        self._complaint = ""
+        self._last_error = ""
         self._retry_s = 0.0
 
     def now(self) -> T:
         stamps = [stamp(path) for path in self._paths]
-        if stamps != self._stamps or (self._complaint and time.monotonic() > self._retry_s):
+        if stamps != self._stamps or (self._last_error and time.monotonic() > self._retry_s):
             self._stamps = stamps
             try:
                 self._value = self._make()
             except FileError as error:
-                if error.message != self._complaint:
+                if error.message != self._last_error:
                     self._event(f"{error.message}; the {self._what} stay as they were")
-                self._complaint, self._retry_s = error.message, time.monotonic() + RETRY_S
+                self._last_error, self._retry_s = error.message, time.monotonic() + RETRY_S
             else:
-                self._complaint = ""
+                self._last_error = ""
                 self._event(f"reloaded the {self._what}")
         return self._value

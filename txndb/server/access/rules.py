@@ -23,7 +23,7 @@ _KINDS: Final[dict[str, tuple[bool, ...]]] = {
     "hostssl": (True,),
     "hostnossl": (False,),
 }
-_NEVER_MET: Final = ("local", "hostgssenc")
+_NEVER_MATCHED: Final = ("local", "hostgssenc")
 _METHODS: Final = ("trust", "reject", "scram-sha-256", "md5", "password", "cert", "cert-or-scram")
 _NAME: Final = r'(?:"[^"]*"|[^\s",#])+'
 _FIELD: Final = re.compile(rf"({_NAME}(?:,\s*{_NAME})*)|(#.*)|\S")
@@ -57,17 +57,17 @@ class Rule:
             {"samerole", "samegroup"} & {*self.databases}
         )
 
-    def fits(self, client: Client, member_of: frozenset[str]) -> bool:
+    def matches(self, client: Client, member_of: frozenset[str]) -> bool:
         words = {"all": True, "sameuser": client.database == client.user, "replication": False}
         words["samerole"] = words["samegroup"] = client.database in member_of
         return (
             client.encrypted in self.encrypted
             and self._covers(client.host)
-            and any(words.get(name, _bare(name) == client.database) for name in self.databases)
+            and any(words.get(name, _unquote(name) == client.database) for name in self.databases)
             and any(
-                _bare(name[1:]) in member_of
+                _unquote(name[1:]) in member_of
                 if name[0] == "+"
-                else name == "all" or _bare(name) == client.user
+                else name == "all" or _unquote(name) == client.user
                 for name in self.users
             )
         )
@@ -79,7 +79,7 @@ class Rule:
         return ((isinstance(address, IPv6Address) and address.ipv4_mapped) or address) in self.network
 
 
-def _bare(name: str) -> str:
+def _unquote(name: str) -> str:
     return re.sub(r'"((?:[^"]|"")*)"', lambda quoted: quoted[1].replace('""', '"'), name)
 
 
@@ -103,7 +103,7 @@ def parse_rules(text: str, source: str) -> list[Rule]:
             continue
         try:
             fields, begun = list(_fields(begun + line)), ""
-            if fields and fields[0] not in _NEVER_MET:
+            if fields and fields[0] not in _NEVER_MATCHED:
                 rules.append(_rule(fields))
         except ValueError as error:
             raise FileError(f"{source}, line {number}: {error}") from None
@@ -129,8 +129,8 @@ def _rule(fields: list[str]) -> Rule:
         raise ValueError("expected TYPE DATABASE USER ADDRESS METHOD")
     kind, databases, users, address, *rest = fields
     mask = rest.pop(0) if address != "all" and "/" not in address and len(rest) > 1 else ""
-    network = None if address == "all" else _network(_bare(address), mask)
-    method, *options = map(_bare, rest)
+    network = None if address == "all" else _network(_unquote(address), mask)
+    method, *options = map(_unquote, rest)
     if method not in _METHODS:
         raise ValueError(f'the method "{method}" is none of {", ".join(_METHODS)}')
     clientcert = ""

@@ -31,7 +31,7 @@ class Exchange:
         self._verifier = verifier
         self._end_point = end_point or b""
         self._offered = (_BOUND, _PLAIN) if end_point else (_PLAIN,)
-        self._binding = self._nonce = self._said = b""
+        self._binding = self._nonce = self._auth_message = b""
         self.mechanism = b""
 
     def offer(self) -> bytes:
@@ -55,7 +55,7 @@ class Exchange:
             b64encode(self._verifier.salt),
             self._verifier.iterations,
         )
-        self._said = b"%b,%b," % (first[2], challenge)
+        self._auth_message = b"%b,%b," % (first[2], challenge)
         return challenge
 
     def confirm(self, response: bytes) -> bytes | None:
@@ -65,10 +65,11 @@ class Exchange:
             raise ProtocolError("malformed SCRAM message")
         if final[2] != self._binding:
             raise sql_error("28000", "SCRAM channel binding check failed")
-        said, stored = self._said + final[1], self._verifier.stored_key
+        auth_message, stored = self._auth_message + final[1], self._verifier.stored_key
         key = bytes(
-            a ^ b for a, b in zip(b64decode(final[4]), hmac.digest(stored, said, "sha256"), strict=True)
+            a ^ b
+            for a, b in zip(b64decode(final[4]), hmac.digest(stored, auth_message, "sha256"), strict=True)
         )
         if not hmac.compare_digest(hashlib.sha256(key).digest(), stored):
             return None
-        return b"v=" + b64encode(hmac.digest(self._verifier.server_key, said, "sha256"))
+        return b"v=" + b64encode(hmac.digest(self._verifier.server_key, auth_message, "sha256"))

@@ -37,20 +37,23 @@ class Access:
         else:
             self._rules = default_rules(secured=bool(config.certs), trust_remote=config.insecure).copy
 
-    def gate(self, node: Node) -> Authenticator:
+    def authenticator(self, node: Node) -> Authenticator:
         return Authenticator(
-            self._rules, node.sql.find_login, self._event, node.cluster_id, tells_all=self._guarded
+            self._rules, node.sql.find_login, self._event, node.cluster_id, logs_successes=self._guarded
         )
 
-    def metrics(self, gate: Authenticator) -> dict[str, float]:
+    def metrics(self, authenticator: Authenticator) -> dict[str, float]:
         left_s = self.certificates().expires_s - time.time() if self.certificates else float("inf")
-        return {"txndb_logins_refused_total": float(gate.refusals), "txndb_certificate_seconds_left": left_s}
+        return {
+            "txndb_logins_refused_total": float(authenticator.refusals),
+            "txndb_certificate_seconds_left": left_s,
+        }
 
-    async def advise(self, gate: Authenticator, address: str) -> None:
+    async def log_password_hint(self, authenticator: Authenticator, address: str) -> None:
         """Log how to set root's first password, if it has none."""
         address = re.sub(r"^(0\.0\.0\.0|\[::\])", socket.gethostname(), address)
         with contextlib.suppress(TxndbError):  # Without a quorum the password could not be set anyway.
-            root = await gate.find("root")
+            root = await authenticator.find("root")
             if root is not None and root.verifier is None:
                 self._event(
                     "root has no password yet. Where the authority is, run: txndb cert client root; txndb sql "

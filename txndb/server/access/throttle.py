@@ -51,7 +51,7 @@ class LoginThrottle:
         self._roles = _Failures(free=3, pause_max_s=4.0)
         self._hosts = _Failures(free=20, pause_max_s=0.25)
 
-    async def hold(self, host: str, user: str, *, right: bool) -> None:
+    async def wait_for_turn(self, host: str, user: str, *, correct: bool) -> None:
         """Wait until the result of a login may be sent. Raise 28000 if too many attempts are waiting."""
         now = asyncio.get_running_loop().time
         key, deadline_s = (host, user[:64]), now() + WAIT_MAX_S
@@ -59,7 +59,7 @@ class LoginThrottle:
             if until_s > deadline_s:
                 raise sql_error("28000", f'too many failed logins from host "{host}": try again later')
             await asyncio.sleep(until_s - now() + 0.001)  # the loop's clock counts milliseconds
-        if right:
+        if correct:
             self._roles.forget(key)
         else:
             self._roles.add(key, now())

@@ -26,21 +26,21 @@ MONITORING: Final = "monitoring"
 LOOKUP_S: Final = 5.0
 ITERATIONS_MAX: Final = 100_000
 """Iterations are limited because the node hashes the password here, and a role may choose its own verifier."""
-_FIGURES: Final = ("/metrics", "/status")
+_MONITORING_PATHS: Final = ("/metrics", "/status")
 
 
-def _ask(why: str) -> Response:
+def _unauthorized(why: str) -> Response:
     return PlainTextResponse(f"{why}\n", 401, {"WWW-Authenticate": 'Basic realm="txndb", charset="UTF-8"'})
 
 
 class WebLogin:
     """Middleware that authenticates every request. A TLS connection has its `Tunnel` in the scope's state."""
 
-    def __init__(self, pages: ASGIApp, gate: Authenticator, token: Callable[[], str]) -> None:
+    def __init__(self, pages: ASGIApp, authenticator: Authenticator, token: Callable[[], str]) -> None:
         self._pages = pages
-        self._gate = gate
+        self._authenticator = authenticator
         self._token = token
-        self._seldom = RateLimitedLog()
+        self._log_limiter = RateLimitedLog()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         refusal = None if scope["path"] == "/healthz" else await self._refusal(Request(scope))
@@ -53,7 +53,7 @@ class WebLogin:
         certified = tunnel.peer_name()
         scheme, _, secret = request.headers.get("authorization", "").partition(" ")
         scheme, user, password = scheme.lower(), certified or "", ""
-        if request["path"] in _FIGURES and (
+        if request["path"] in _MONITORING_PATHS and (
             certified == MONITORING or (scheme == "bearer" and self._is_token(secret))
         ):
             return None
@@ -61,16 +61,16 @@ class WebLogin:
             try:
                 user, _, password = b64decode(secret).decode().partition(":")
             except ValueError:
-                return _ask("the Authorization header is malformed")
+                return _unauthorized("the Authorization header is malformed")
         client = Client(user, "http", request.client.host, True, certified)
         if not user and scheme != "bearer":
-            return _ask("log in with a role's password or certificate")
+            return _unauthorized("log in with a role's password or certificate")
         try:
             await self._log_in(client, password)
         except TxndbError as error:
-            self._gate.refused("http", client, error)
+            self._authenticator.log_refusal("http", client, error)
             if error.code.startswith("28"):
-                return _ask(error.message)
+                return _unauthorized(error.message)
             return PlainTextResponse(f"{error.message}\n", 403 if error.code == "42501" else 503)
         return None
 
@@ -79,24 +79,24 @@ class WebLogin:
         return bool(token) and hmac.compare_digest(given.encode(), token.encode())
 
     async def _log_in(self, client: Client, password: str) -> None:
-        gate = self._gate
+        authenticator = self._authenticator
         if not client.user:
             raise sql_error("28000", "the token is wrong, or not for this page")
         try:
             async with asyncio.timeout(LOOKUP_S):
-                method = await gate.method_for(client, may_trust=False)
-                login = await gate.find(client.user)
+                method = await authenticator.method_for(client, may_trust=False)
+                login = await authenticator.find(client.user)
         except TimeoutError:
             raise sql_error("57P03", "roles cannot be read now; monitoring still gets /status") from None
         if method == "password":
-            verifier = gate.verifier_of(client.user, login)
+            verifier = authenticator.verifier_of(client.user, login)
             proved = verifier.iterations <= ITERATIONS_MAX and await asyncio.to_thread(
                 verifier.matches, password
             )
-            await gate.judge(client, login, proved=proved)
+            await authenticator.check_password(client, login, proved=proved)
         if login is None or not login.may_log_in:
             raise sql_error("28000", f'role "{client.user}" is not permitted to log in')
         if not (login.superuser or "pg_monitor" in login.member_of):
             raise sql_error("42501", "these pages are for superusers and members of pg_monitor")
-        if self._seldom.is_due(client):  # A browser authenticates again with each request.
-            gate.admitted("http", client, method)
+        if self._log_limiter.is_due(client):  # A browser authenticates again with each request.
+            authenticator.log_login("http", client, method)

@@ -12,9 +12,9 @@ import os
 import time
 from typing import Final
 
-BESIDE_BYTES_MAX: Final = 1024**3
+RESERVE_BYTES_MAX: Final = 1024**3
 """At most this much is reserved for the engine's compactions, because RocksDB rewrites no more at a time."""
-BESIDE_AGE_S_MAX: Final = 0.25
+RESERVE_AGE_S_MAX: Final = 0.25
 """The size of the engine's files is cached this long: every log flush checks free space, and there may be thousands of
 files."""
 
@@ -61,10 +61,10 @@ class OsDisk:
     The space that this takes is not counted as free.
     """
 
-    def __init__(self, path: str, beside: str = "") -> None:
+    def __init__(self, path: str, reserve_for: str = "") -> None:
         self._path = os.path.abspath(path)
-        self._beside = beside
-        self._beside_bytes = 0
+        self._reserve_for = reserve_for
+        self._reserve_bytes = 0
         self._measured_s = -math.inf
         if not os.path.isdir(self._path):
             os.makedirs(self._path, mode=0o700, exist_ok=True)
@@ -90,16 +90,16 @@ class OsDisk:
 
     def free_bytes(self) -> int:
         now_s = time.monotonic()
-        if not 0 <= now_s - self._measured_s < BESIDE_AGE_S_MAX:
-            self._beside_bytes, self._measured_s = min(self._size_beside(), BESIDE_BYTES_MAX), now_s
+        if not 0 <= now_s - self._measured_s < RESERVE_AGE_S_MAX:
+            self._reserve_bytes, self._measured_s = min(self._measure_reserve(), RESERVE_BYTES_MAX), now_s
         stat = os.statvfs(self._path)
-        return stat.f_bavail * stat.f_frsize - self._beside_bytes
+        return stat.f_bavail * stat.f_frsize - self._reserve_bytes
 
-    def _size_beside(self) -> int:
-        if not self._beside:
+    def _measure_reserve(self) -> int:
+        if not self._reserve_for:
             return 0
         size = 0
-        with os.scandir(self._beside) as entries:
+        with os.scandir(self._reserve_for) as entries:
             for entry in entries:
                 with contextlib.suppress(FileNotFoundError):  # deleted a moment ago
                     size += entry.stat(follow_symlinks=False).st_size

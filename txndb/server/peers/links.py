@@ -189,7 +189,7 @@ class Peer:
         self._queued_bytes = 0
         self._flush_scheduled = False
         self._kick = asyncio.Event()
-        self._last_complaint = ""
+        self._last_failure = ""
         self._task = self._loop.create_task(self._run(), name=f"peer-{node}")
 
     @property
@@ -304,10 +304,10 @@ class Peer:
                 connection = await self._dial()
             except (OSError, TimeoutError, ProtocolError, UnicodeError) as e:
                 # The resolver raises UnicodeError for an invalid host name. The peer's address may still change.
-                self._complain(str(e) or type(e).__name__)
+                self._log_failure(str(e) or type(e).__name__)
             else:
                 backoff_s = BACKOFF_MIN_S
-                await self._stay(connection)
+                await self._run_connection(connection)
             try:
                 async with asyncio.timeout(backoff_s):
                     await self._kick.wait()
@@ -334,10 +334,10 @@ class Peer:
             raise
         return connection
 
-    async def _stay(self, connection: _Outgoing) -> None:
+    async def _run_connection(self, connection: _Outgoing) -> None:
         """Report the peer as up, wait until the connection is lost, and report it as down."""
         local = self._local
-        self._last_complaint = ""
+        self._last_failure = ""
         self._connection = connection
         connection.on_writable = self._flush
         local.event(f"connected to node {self.node} at {self.address}")
@@ -352,10 +352,10 @@ class Peer:
             local.receiver.on_peer_down(self.node)
         local.event(f"lost the connection to node {self.node} at {self.address}")
 
-    def _complain(self, message: str) -> None:
+    def _log_failure(self, message: str) -> None:
         """Log a connection failure once for each new reason, not for each attempt."""
-        if message not in (self._last_complaint, _STARTING):
-            self._last_complaint = message
+        if message not in (self._last_failure, _STARTING):
+            self._last_failure = message
             self._local.event(f"cannot reach node {self.node} at {self.address}: {message}")
 
 
@@ -373,7 +373,7 @@ class Incoming(asyncio.Protocol):
         tune_socket(transport)
         loop = asyncio.get_running_loop()
         self._deadline = loop.call_later(HANDSHAKE_TIMEOUT_S, transport.abort)
-        registry.greet(self)
+        registry.add_unidentified(self)
 
     def data_received(self, data: bytes) -> None:
         if self._prefix:
@@ -382,9 +382,9 @@ class Incoming(asyncio.Protocol):
         try:
             frames = self._reader.feed(data)
             if self._receiver is None:
-                frames = self._shake(frames)
+                frames = self._handshake(frames)
         except ProtocolError as e:
-            self._registry.event(f"closed the connection of {self._who()}: {e}")
+            self._registry.event(f"closed the connection of {self._peer_address()}: {e}")
             self.transport.abort()
             return
         receiver = self._receiver
@@ -397,7 +397,7 @@ class Incoming(asyncio.Protocol):
         self._deadline.cancel()
         self._registry.forget(self)
 
-    def _shake(self, frames: list[bytes]) -> list[bytes]:
+    def _handshake(self, frames: list[bytes]) -> list[bytes]:
         if not frames:
             return []
         hello = decode_hello(frames[0])
@@ -408,7 +408,9 @@ class Incoming(asyncio.Protocol):
         self.transport.write(encode_welcome(Welcome(VERSION, node, incarnation, error)))
         if error or local is None:
             if local is not None and self._registry.is_new_refusal(hello.node, error):
-                self._registry.event(f"refused the connection of node {hello.node} ({self._who()}): {error}")
+                self._registry.event(
+                    f"refused the connection of node {hello.node} ({self._peer_address()}): {error}"
+                )
             self.transport.close()
             return []
         self.node, self.incarnation = NodeId(hello.node), hello.incarnation
@@ -417,7 +419,7 @@ class Incoming(asyncio.Protocol):
         self._registry.accept(self)
         return frames[1:]
 
-    def _who(self) -> str:
+    def _peer_address(self) -> str:
         peer = self.transport.get_extra_info("peername")
         return f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "a peer"
 
@@ -430,7 +432,7 @@ class IncomingRegistry:
         self.local: Local | None = None
         self._on_sign_of_life = on_sign_of_life
         self._connections: dict[Incoming, None] = {}
-        self._strangers: dict[Incoming, None] = {}
+        self._unidentified: dict[Incoming, None] = {}
         self._incarnations: dict[NodeId, int] = {}
         self._refusals: deque[tuple[int, str]] = deque(maxlen=UNIDENTIFIED_MAX)
 
@@ -462,26 +464,26 @@ class IncomingRegistry:
             return f"incarnation {hello.incarnation} of node {hello.node} is dead, {known} was seen"
         return ""
 
-    def greet(self, connection: Incoming) -> None:
+    def add_unidentified(self, connection: Incoming) -> None:
         """Register a connection that has not sent its hello yet, or close it if there are too many of those."""
-        if len(self._strangers) >= UNIDENTIFIED_MAX:
+        if len(self._unidentified) >= UNIDENTIFIED_MAX:
             connection.transport.abort()
         else:
-            self._strangers[connection] = None
+            self._unidentified[connection] = None
 
     def accept(self, connection: Incoming) -> None:
         """Register a connection; older ones of the same member are closed (invariant 3)."""
         for other in [c for c in self._connections if c.node == connection.node]:
             other.transport.abort()
-        self._strangers.pop(connection, None)
+        self._unidentified.pop(connection, None)
         self._connections[connection] = None
         self._incarnations[connection.node] = connection.incarnation
         self._on_sign_of_life(connection.node)
 
     def forget(self, connection: Incoming) -> None:
-        self._strangers.pop(connection, None)
+        self._unidentified.pop(connection, None)
         self._connections.pop(connection, None)
 
     def close(self) -> None:
-        for connection in [*self._strangers, *self._connections]:
+        for connection in [*self._unidentified, *self._connections]:
             connection.transport.abort()

@@ -46,7 +46,7 @@ from txndb.limits import FRAME_BYTES_MAX
 from txndb.tls.tunnel import NODE_NAME
 
 if TYPE_CHECKING:
-    from txndb.server.access.certificates import Certificates, Mutual
+    from txndb.server.access.certificates import Certificates, MutualTls
 
 STREAM_IDLE_S: Final = 15.0
 SILENT_CALLS_MAX: Final = 3
@@ -122,7 +122,7 @@ class RpcServer:
         }
         return self._grpc.method_handlers_generic_handler("txndb.Node", handlers)
 
-    async def start(self, private: Mutual | None = None) -> str | tuple[str, int]:
+    async def start(self, private: MutualTls | None = None) -> str | tuple[str, int]:
         """Listen, and return the address for asyncio to connect to: an abstract socket path or (host, port).
 
         Every user of the machine can reach that address, so with `private` a caller must have its keys.

@@ -104,7 +104,7 @@ class _Splice(asyncio.Protocol):
             other.transport.close()
 
 
-def _no_node(tunnel: Tunnel) -> str:
+def _check_node_certificate(tunnel: Tunnel) -> str:
     return "" if tunnel.peer_is_node() else "its certificate is not a node's"
 
 
@@ -134,7 +134,7 @@ class _Unidentified(asyncio.Protocol):
         self._seen += data
         if len(self._seen) < len(MAGIC):
             return
-        self._settle()
+        self._stop_waiting()
         if self._seen.startswith(MAGIC):
             incoming = Incoming(self._owner.registry, self._transport)
             self._transport.set_protocol(incoming)
@@ -152,13 +152,15 @@ class _Unidentified(asyncio.Protocol):
         if not data.startswith(HANDSHAKE):
             refuse("it speaks no TLS, and this node has --certs")
             return
-        self._transport = layer = TlsLayer(transport, Tunnel(certificates.peers.listening), refuse, _no_node)
+        self._transport = layer = TlsLayer(
+            transport, Tunnel(certificates.peers.listening), refuse, _check_node_certificate
+        )
         layer.data_received(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._settle()
+        self._stop_waiting()
 
-    def _settle(self) -> None:
+    def _stop_waiting(self) -> None:
         self._owner.unidentified.pop(self, None)
         if self._deadline is not None:
             self._deadline.cancel()
@@ -172,7 +174,7 @@ class ServerTransport:
     ) -> None:
         self.event = event
         self.certificates = certificates
-        self._seldom = RateLimitedLog()
+        self._log_limiter = RateLimitedLog()
         self._inner_tls: ssl.SSLContext | None = None
         self.unidentified: dict[_Unidentified, asyncio.Transport] = {}
         self.registry = IncomingRegistry(event, self._on_sign_of_life)
@@ -305,7 +307,7 @@ class ServerTransport:
         """Close a connection that failed TLS. The log is rate-limited: a misconfigured node dials several times a
         second."""
         line = f"audit: TLS failed port=rpc host={host_of(transport)} reason={quoted(why)}"
-        if self._seldom.is_due(line):
+        if self._log_limiter.is_due(line):
             self.event(line)
         transport.abort()
 

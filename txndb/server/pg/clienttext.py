@@ -29,7 +29,7 @@ _STRINGS_IN: Final = {
 """The number of strings at the start of each type of frontend message."""
 
 
-def converted(client_encoding: str) -> Encoding | None:
+def transcoding_for(client_encoding: str) -> Encoding | None:
     """Return the encoding to convert from and to, or None if the client uses UTF-8."""
     found = find_encoding(client_encoding)
     return None if found is None or found is UTF8 or not found.codec else found
@@ -50,7 +50,7 @@ def decoder_for(encoding: Encoding, utf8: Decoder) -> Decoder:
     return lambda raw: utf8(raw.decode(encoding.codec).encode())
 
 
-def strings_in(encoding: Encoding) -> Callable[[int, bytes], bytes]:
+def request_transcoder(encoding: Encoding) -> Callable[[int, bytes], bytes]:
     """Return a function of a frontend message's type and body that converts its strings to UTF-8."""
 
     def convert(kind: int, body: bytes) -> bytes:
@@ -62,7 +62,7 @@ def strings_in(encoding: Encoding) -> Callable[[int, bytes], bytes]:
     return convert
 
 
-def answers_out(data: bytes, encoding: Encoding) -> bytes:
+def transcode_responses(data: bytes, encoding: Encoding) -> bytes:
     """Convert errors, notices, parameters and column names in backend messages to the client's encoding. A character
     that it lacks becomes a question mark, because sending an error must not fail."""
     out = []

@@ -39,9 +39,9 @@ from txndb.errors import (
 from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
-from txndb.server.pg.contract import NewSession, WireBound, WirePrepared, WireResult, WireSession
+from txndb.server.pg.contract import NewSession, WirePrepared, WireResult, WireSession, WireTimeout
 from txndb.server.pg.login import Handshake
-from txndb.server.pg.shapes import Shape, Shapes
+from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.startup import (
     error_response,
     greeting,
@@ -71,12 +71,12 @@ log = logging.getLogger(__name__)
 class Server(Protocol):
     """The interface that a connection needs from its server (`listener.PgServer`)."""
 
-    shapes: Shapes
+    codecs: CodecCache
     new_session: NewSession
     draining: bool
     limits: NodeLimits
 
-    def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Handshake: ...
+    def handshake(self, stream: PgStream, transport: asyncio.Transport) -> Handshake: ...
     def register(self, connection: PgConnection) -> tuple[int, int] | None: ...
     def unregister(self, process_id: int) -> None: ...
     def is_full(self) -> bool: ...
@@ -103,9 +103,9 @@ class PgConnection:
         self._limits = server.limits
         self.stream = PgStream(server.limits, self)
         self._out = self.stream.out
-        self._leaving = False
+        self._close_requested = False
         self._skipping = False
-        self._owing = False
+        self._request_pending = False
         """Whether the client has sent a request since the last ReadyForQuery."""
         self._session: WireSession | None = None
         self._statements: dict[str, _Statement] = {}
@@ -128,17 +128,17 @@ class PgConnection:
         tune_socket(transport.get_extra_info("socket"))
         self._peer = transport.get_extra_info("peername")
         loop = asyncio.get_running_loop()
-        self._startup_timer = loop.call_later(self._limits.startup_us / 1e6, self._startup_over)
-        task = loop.create_task(self._serve(self._server.entrance(self.stream, transport)))
+        self._startup_timer = loop.call_later(self._limits.startup_us / 1e6, self._on_startup_timeout)
+        task = loop.create_task(self._serve(self._server.handshake(self.stream, transport)))
         self._server.track(task, self)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _startup_over(self) -> None:
+    def _on_startup_timeout(self) -> None:
         self.stream.hang_up(
             error_response(sql_error("57014", "canceling authentication due to timeout"), "FATAL")
         )
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Close the connection after its task ends. An internal error is logged and affects no other connection."""
         if self._startup_timer is not None:
             self._startup_timer.cancel()
@@ -161,35 +161,37 @@ class PgConnection:
         """Cancel the running statement, because the client is gone."""
         self.cancel_statement()
 
-    def leave_when_idle(self) -> None:
+    def close_when_idle(self) -> None:
         """End with 57P01 as soon as no transaction is open, because the node is draining."""
-        self._leaving = True
+        self._close_requested = True
         self.stream.wake()
 
-    def _leave_now(self) -> None:
+    def _terminate(self) -> None:
         """End the connection even inside a transaction, for pg_terminate_backend."""
         self._terminated = True
-        self.leave_when_idle()
+        self.close_when_idle()
 
     def before_wait(self) -> None:
         """Send pending notifications to a client that is idle outside a transaction, and end its connection if the node
         is draining."""
         session = self._session
-        if (self._owing or (session is not None and session.status != "I")) and not self._terminated:
+        if (
+            self._request_pending or (session is not None and session.status != "I")
+        ) and not self._terminated:
             return
         if session is not None and session.inbox.waiting and not self.stream.writing_paused:
-            self._notifications()
+            self._send_notifications()
             self.stream.flush()
-        if self._leaving:
+        if self._close_requested:
             self._end_with(ShutdownError("terminating connection due to administrator command"))
 
     # The connection's task.
 
-    async def _serve(self, entrance: Handshake) -> None:
+    async def _serve(self, handshake: Handshake) -> None:
         try:
             try:
-                if await self._start_up(entrance):
-                    await self._converse()
+                if await self._start_up(handshake):
+                    await self._run_message_loop()
             except GoneError:
                 return
         finally:
@@ -204,7 +206,7 @@ class PgConnection:
                 if self.process_id:
                     self._server.unregister(self.process_id)
 
-    async def _next_while_idle(self, bound: WireBound) -> Any:
+    async def _next_while_idle(self, bound: WireTimeout) -> Any:
         """Wait for an idle client's next message, and end the connection at the session's idle timeout."""
         try:
             return await self.stream.next_within(bound)
@@ -230,16 +232,16 @@ class PgConnection:
             )
         return sent
 
-    def _say(self, error: TxndbError) -> None:
+    def _send_error(self, error: TxndbError) -> None:
         """Send a statement's error. A session timeout also ends the connection."""
         if isinstance(error, SessionTimeoutError):
             self._end_with(error)
         self._out.append(error_response(error))
 
-    async def _start_up(self, entrance: Handshake) -> bool:
+    async def _start_up(self, handshake: Handshake) -> bool:
         """Run the start-up phase up to the first ReadyForQuery. Return False for a cancel request or a refused
         client."""
-        message = await entrance.first_message()
+        message = await handshake.first_message()
         if isinstance(message, frontend.CancelRequest):
             self._server.cancel(message.process_id, message.secret)
             return False
@@ -247,7 +249,7 @@ class PgConnection:
             if isinstance(message, Malformed):
                 raise message.error
             assert isinstance(message, frontend.Startup)
-            await self._admit(message, entrance)
+            await self._admit(message, handshake)
         except TxndbError as error:
             self._out.append(error_response(error, "FATAL"))
             self.stream.flush()
@@ -257,14 +259,14 @@ class PgConnection:
         self.stream.flush()
         return True
 
-    async def _admit(self, message: frontend.Startup, entrance: Handshake) -> None:
+    async def _admit(self, message: frontend.Startup, handshake: Handshake) -> None:
         user = message.parameters.get("user", "")
         if not user:
             raise sql_error("28000", "no PostgreSQL user name specified in startup packet")
         database, options, unknown = session_options(message.parameters)
         if message.minor > 0 or unknown:
             self._out.append(backend.negotiate_protocol_version(0, unknown))
-        async with entrance.logging_in(user, database):
+        async with handshake.authenticate(user, database):
             await self._open_session(user, database, options)
 
     async def _open_session(self, user: str, database: str, options: dict[str, str]) -> None:
@@ -279,16 +281,16 @@ class PgConnection:
         self._session = await made if inspect.isawaitable(made) else made
         self._session.process_id = self.process_id
         self._session.inbox.on_arrival = self.stream.wake
-        self._session.attach(self._peer[:2] if isinstance(self._peer, tuple) else None, self._leave_now)
+        self._session.attach(self._peer[:2] if isinstance(self._peer, tuple) else None, self._terminate)
         self._session.give_long_answers()
-        self.stream.trust()
+        self.stream.trust_client()
         self._reported = dict(self._session.parameters)
-        self.stream.speak(self._reported["client_encoding"])
+        self.stream.set_client_encoding(self._reported["client_encoding"])
         self._out.append(greeting(user, self._reported, self.process_id, self.secret))
-        self._notices()
+        self._send_notices()
         self._out.append(backend.READY[self._session.status])
 
-    async def _converse(self) -> None:
+    async def _run_message_loop(self) -> None:
         handlers = _HANDLERS
         stream, out = self.stream, self._out
         queue = stream.queue
@@ -313,7 +315,7 @@ class PgConnection:
                 continue
             if kind is frontend.Terminate:
                 return
-            self._owing = self._owing or kind not in _STRAY
+            self._request_pending = self._request_pending or kind not in _NO_RESPONSE
             try:
                 pending = handlers[kind](self, message)
                 if pending is not None:
@@ -335,23 +337,23 @@ class PgConnection:
         assert self._session is not None
         self._skipping = True
         await self._session.fail(error)
-        self._say(error)
+        self._send_error(error)
         self.stream.flush()
 
     async def _on_parse(self, message: frontend.Parse) -> None:
         assert self._session is not None
         name = message.name
-        bounds = self._limits
-        if len(self._statements) >= bounds.prepared_statements and name not in self._statements:
+        limits = self._limits
+        if len(self._statements) >= limits.prepared_statements and name not in self._statements:
             for ended in [known for known in self._statements if not self._session.is_prepared(known)]:
                 del self._statements[ended]  # by DEALLOCATE or DISCARD
-        if len(self._statements) >= bounds.prepared_statements and name not in self._statements:
-            raise LimitError(f"more than {bounds.prepared_statements} prepared statements")
+        if len(self._statements) >= limits.prepared_statements and name not in self._statements:
+            raise LimitError(f"more than {limits.prepared_statements} prepared statements")
         prepared = await self._session.prepare(name, message.sql, message.param_oids)
-        if len(prepared.param_oids) > bounds.parameters:
+        if len(prepared.param_oids) > limits.parameters:
             self._session.close_prepared(name)
-            raise LimitError(f"a statement may have at most {bounds.parameters} parameters")
-        reads_names = self._server.shapes.any_bound(prepared.param_oids)
+            raise LimitError(f"a statement may have at most {limits.parameters} parameters")
+        reads_names = self._server.codecs.any_bound(prepared.param_oids)
         self._statements[name] = _Statement(message.sql, prepared, reads_names)
         self._out.append(backend.PARSE_COMPLETE)
 
@@ -378,7 +380,7 @@ class PgConnection:
                 "26000", named if message.statement else "unnamed prepared statement does not exist"
             )
         oids = statement.prepared.param_oids
-        params = self._server.shapes.parameters(oids, message.param_formats, message.params, session)
+        params = self._server.codecs.parameters(oids, message.param_formats, message.params, session)
         session.bind(message.portal, message.statement, params)
         self._portals[message.portal] = (statement, message.result_formats)
         self._out.append(backend.BIND_COMPLETE)
@@ -389,7 +391,7 @@ class PgConnection:
         cursor = self._session.cursor(name) if name else None
         if cursor is not None and (found is None or found[0].prepared.columns is not cursor.columns):
             self._portals.pop(name, None)  # CLOSE has ended the earlier portal of this name.
-            return self._server.shapes.shape(
+            return self._server.codecs.shape(
                 f"CURSOR {name}", cursor.columns, (int(cursor.binary),), self._session
             )
         if found is None:
@@ -398,7 +400,7 @@ class PgConnection:
         columns = statement.prepared.columns
         if columns is None:
             return None
-        return self._server.shapes.shape(statement.sql, columns, formats, self._session)
+        return self._server.codecs.shape(statement.sql, columns, formats, self._session)
 
     def _on_describe(self, message: frontend.Describe) -> None:
         assert self._session is not None
@@ -415,7 +417,7 @@ class PgConnection:
         if columns is None:
             self._out.append(backend.NO_DATA)
         else:
-            self._out.append(self._server.shapes.shape(statement.sql, columns, (), self._session).description)
+            self._out.append(self._server.codecs.shape(statement.sql, columns, (), self._session).description)
 
     async def _on_execute(self, message: frontend.Execute) -> None:
         assert self._session is not None
@@ -457,22 +459,22 @@ class PgConnection:
             await self._session.sync()
         except Exception as error:  # noqa: BLE001 - see invariant 6
             self.stream.withdraw_complete()
-            self._say(self._statement_error(error))
-        self._ready()
+            self._send_error(self._statement_error(error))
+        self._send_ready()
 
-    def _ready(self) -> None:
+    def _send_ready(self) -> None:
         session = self._session
         assert session is not None
         if session.notices:
-            self._notices()
+            self._send_notices()
         if session.parameters != self._reported:
             self._report_parameters()
         if session.status == "I" and self._portals:
             self._portals.clear()
         status = session.status
         if session.inbox.waiting and status == "I":
-            self._notifications()
-        self._owing = False
+            self._send_notifications()
+        self._request_pending = False
         self._out.append(backend.READY[status])
         self.stream.flush()
 
@@ -483,10 +485,10 @@ class PgConnection:
             if self._reported.get(name) != value:
                 self._out.append(backend.parameter_status(name, value))
         if self._reported["client_encoding"] != now["client_encoding"]:
-            self.stream.speak(now["client_encoding"])
+            self.stream.set_client_encoding(now["client_encoding"])
         self._reported = dict(now)
 
-    def _notifications(self) -> None:
+    def _send_notifications(self) -> None:
         """Send the notifications that are waiting for this session."""
         assert self._session is not None
         inbox = self._session.inbox
@@ -498,7 +500,7 @@ class PgConnection:
             self._out.append(notice_response(Notice("WARNING", "01000", text)))
             inbox.lost = 0
 
-    def _notices(self) -> None:
+    def _send_notices(self) -> None:
         assert self._session is not None
         for notice in self._session.notices:
             self._out.append(notice_response(notice))
@@ -517,7 +519,7 @@ class PgConnection:
                 columns = result.columns
                 shape = None
                 if columns is not None:
-                    shape = self._server.shapes.shape(
+                    shape = self._server.codecs.shape(
                         message.sql, columns, (1,) if result.binary else (), session
                     )
                     self._out.append(shape.description)
@@ -538,15 +540,15 @@ class PgConnection:
         finally:
             close = getattr(results, "aclose", None)
             if close is not None:
-                with contextlib.suppress(TxndbError):  # A failed rollback is ignored: the query has its response.
+                with contextlib.suppress(TxndbError):  # the query has its response already
                     await close()
-        self._ready()
+        self._send_ready()
 
     async def _simple_error(self, error: TxndbError) -> None:
         """Fail the transaction after an error in a Query. The session has not seen an error raised while sending."""
         assert self._session is not None
         await self._session.fail(error)
-        self._say(error)
+        self._send_error(error)
 
     # results
 
@@ -555,13 +557,13 @@ class PgConnection:
         assert self._session is not None
         out = self._out
         if self._session.notices:
-            self._notices()
+            self._send_notices()
         if result.copy is not None:
             await self._copy(result.copy)
             return
         if result.rest is not None:
             assert shape is not None
-            await self._send_long(result, shape)
+            await self._stream_result(result, shape)
             return
         rows = result.rows
         if shape is not None and rows:
@@ -577,7 +579,7 @@ class PgConnection:
             return
         self.stream.complete(result.tag)
 
-    async def _send_long(self, result: WireResult, shape: Shape) -> None:
+    async def _stream_result(self, result: WireResult, shape: Shape) -> None:
         """Stream a result, reading more rows as the client consumes them."""
         rest = result.rest
         try:
@@ -632,33 +634,33 @@ class PgConnection:
             try:
                 message = await self.stream.next_within(copy.bound())
             except GoneError:
-                await self._give_up(copy, "connection lost")
+                await self._abort_copy(copy, "connection lost")
                 raise
             except TxndbError as error:
-                await self._give_up(copy, error.message)
+                await self._abort_copy(copy, error.message)
                 raise
             kind = type(message)
             if kind is frontend.CopyData:
-                await copy.write(self._with_more_data(message.data))
+                await copy.write(self._coalesce_copy_data(message.data))
                 await asyncio.sleep(0)  # A bulk load must not delay the node's heartbeats.
             elif kind is frontend.CopyDone:
                 tag: str = await copy.finish()
                 return tag
             elif kind is frontend.CopyFail:
-                await self._give_up(copy, message.reason)
+                await self._abort_copy(copy, message.reason)
                 raise sql_error("57014", f"COPY from stdin failed: {message.reason}")
             elif kind is frontend.Terminate:
-                await self._give_up(copy, "connection closed")
+                await self._abort_copy(copy, "connection closed")
                 raise GoneError
             elif kind not in (frontend.Flush, frontend.Sync):
-                await self._give_up(copy, "unexpected message")
+                await self._abort_copy(copy, "unexpected message")
                 raise (
                     message.error
                     if kind is Malformed
                     else ProtocolError("unexpected message during COPY from stdin")
                 )
 
-    def _with_more_data(self, data: bytes) -> bytes:
+    def _coalesce_copy_data(self, data: bytes) -> bytes:
         """Append the CopyData that is already queued. Clients send a message per line, and a call for each is too
         slow."""
         queue = self.stream.queue
@@ -671,43 +673,43 @@ class PgConnection:
         return b"".join(parts)
 
     @staticmethod
-    async def _give_up(copy: Any, reason: str) -> None:
+    async def _abort_copy(copy: Any, reason: str) -> None:
         """Abort the session's COPY and discard the resulting error, because the caller raises its own."""
         with contextlib.suppress(TxndbError):
             await copy.abort(reason)
 
     # other messages
 
-    def _on_stray_copy(self, message: object) -> None:
+    def _on_late_copy_message(self, message: object) -> None:
         """Ignore COPY messages that arrive after the COPY has failed (55.2.6)."""
 
     async def _on_malformed(self, message: Malformed) -> None:
         if message.fatal:
             self._end_with(message.error)
         if message.kind == "Q":  # a simple query is not followed by Sync: it is answered on its own
-            await self._answer_alone(message.error)
+            await self._fail_without_sync(message.error)
             return
         raise message.error
 
-    async def _answer_alone(self, error: TxndbError) -> None:
+    async def _fail_without_sync(self, error: TxndbError) -> None:
         """Report an error that no Sync follows. This also ends an extended batch that was left open."""
         assert self._session is not None
         await self._session.fail(error)
         with contextlib.suppress(TxndbError):
             await self._session.sync()
         self._out.append(error_response(error))
-        self._ready()
+        self._send_ready()
 
     def _on_unexpected(self, message: object) -> None:
         raise ProtocolError(f"unexpected message: {type(message).__name__}")
 
     async def _on_function_call(self, message: object) -> None:
-        await self._answer_alone(sql_error("0A000", "fast-path function calls are not supported"))
+        await self._fail_without_sync(sql_error("0A000", "fast-path function calls are not supported"))
 
 
 Handler = Callable[[PgConnection, Any], Awaitable[None] | None]
 
-_STRAY: Final = frozenset((frontend.CopyData, frontend.CopyDone, frontend.CopyFail, frontend.Flush))
+_NO_RESPONSE: Final = frozenset((frontend.CopyData, frontend.CopyDone, frontend.CopyFail, frontend.Flush))
 """These messages get no response."""
 _NOT_SKIPPED: Final = frozenset((frontend.Sync, frontend.Terminate))
 _HANDLERS: Final[dict[type, Handler]] = {
@@ -719,9 +721,9 @@ _HANDLERS: Final[dict[type, Handler]] = {
     frontend.Flush: PgConnection._on_flush,
     frontend.Sync: PgConnection._on_sync,
     frontend.Query: PgConnection._on_query,
-    frontend.CopyData: PgConnection._on_stray_copy,
-    frontend.CopyDone: PgConnection._on_stray_copy,
-    frontend.CopyFail: PgConnection._on_stray_copy,
+    frontend.CopyData: PgConnection._on_late_copy_message,
+    frontend.CopyDone: PgConnection._on_late_copy_message,
+    frontend.CopyFail: PgConnection._on_late_copy_message,
     frontend.FunctionCall: PgConnection._on_function_call,
     frontend.Password: PgConnection._on_unexpected,
     Malformed: PgConnection._on_malformed,

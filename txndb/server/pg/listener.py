@@ -29,7 +29,7 @@ from txndb.server.access.rules import default_rules
 from txndb.server.pg.connection import PgConnection
 from txndb.server.pg.contract import NewSession, TypeIO
 from txndb.server.pg.login import Handshake
-from txndb.server.pg.shapes import Shapes
+from txndb.server.pg.shapes import CodecCache
 from txndb.server.pg.stream import PgStream
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class PgServer:
         limits: NodeLimits = DEFAULT_LIMITS,
         trust_remote: bool = False,
         process_ids: Callable[[], int] | None = None,
-        gate: Authenticator | None = None,
+        authenticator: Authenticator | None = None,
         certificates: Callable[[], Certificates] | None = None,
     ) -> None:
         if types is None:
@@ -58,9 +58,11 @@ class PgServer:
 
             types = SqlTypeIO()
         self.new_session = new_session
-        self.shapes = Shapes(types)
+        self.codecs = CodecCache(types)
         self.limits = limits
-        self._gate = gate or Authenticator(default_rules(secured=False, trust_remote=trust_remote).copy)
+        self._authenticator = authenticator or Authenticator(
+            default_rules(secured=False, trust_remote=trust_remote).copy
+        )
         self._certificates = certificates
         self.draining = False
         self._listener: asyncio.Server | None = None
@@ -85,17 +87,15 @@ class PgServer:
         """The number of open sessions."""
         return len(self._connections)
 
-    def entrance(self, stream: PgStream, transport: asyncio.Transport) -> Handshake:
-        return Handshake(stream, transport, self._gate, self._certificates)
+    def handshake(self, stream: PgStream, transport: asyncio.Transport) -> Handshake:
+        return Handshake(stream, transport, self._authenticator, self._certificates)
 
     def register(self, connection: PgConnection) -> tuple[int, int] | None:
         """Admit a connection and return its process id and cancel secret, or None if there are too many."""
         if len(self._connections) >= self.limits.connections:
             return None
         process_id = self._process_ids()
-        while (
-            process_id in self._connections
-        ):  # ids wrap around, and pooled connections live long
+        while process_id in self._connections:  # ids wrap around, and pooled connections live long
             process_id = self._process_ids()
         self._connections[process_id] = connection
         return process_id, secrets.randbits(32)
@@ -116,8 +116,8 @@ class PgServer:
         """Handle a CancelRequest: cancel the connection's statement if the secret matches. No response is sent."""
         connection = self._connections.get(process_id)
         if connection is not None:
-            given, kept = secret.to_bytes(4, "big"), connection.secret.to_bytes(4, "big")
-            if hmac.compare_digest(given, kept):
+            given, expected = secret.to_bytes(4, "big"), connection.secret.to_bytes(4, "big")
+            if hmac.compare_digest(given, expected):
                 connection.cancel_statement()
 
     async def drain(self, timeout: float) -> None:
@@ -125,7 +125,7 @@ class PgServer:
         outcome until the node stops (rule M7), so call `close` after the node has stopped."""
         self._stop_listening()
         for connection in list(self._tasks.values()):
-            connection.leave_when_idle()
+            connection.close_when_idle()
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=timeout)
         for task in list(self._tasks):

@@ -27,7 +27,7 @@ _SASL_CONTINUE: Final = 11
 _SASL_FINAL: Final = 12
 
 
-def _other_protocol(tunnel: Tunnel) -> str:
+def _check_alpn(tunnel: Tunnel) -> str:
     """Reject direct TLS without PostgreSQL's ALPN, or a client of another service with the same certificate could be
     redirected here."""
     return "" if tunnel.session.selected_alpn_protocol() == POSTGRESQL else "direct TLS needs ALPN postgresql"
@@ -40,12 +40,12 @@ class Handshake:
         self,
         stream: PgStream,
         transport: asyncio.Transport,
-        gate: Authenticator,
+        authenticator: Authenticator,
         certificates: Callable[[], Certificates] | None,
     ) -> None:
         self._stream = stream
         self._transport = transport
-        self._gate = gate
+        self._authenticator = authenticator
         self._certificates = certificates
         self._host = host_of(transport)
         sock = transport.get_extra_info("socket")  # a simulated connection has none
@@ -53,7 +53,7 @@ class Handshake:
         self._tunnel: Tunnel | None = None
         self._end_point: bytes | None = None
         if certificates is not None:
-            stream.on_handshake = lambda data: self._encrypt(_other_protocol).data_received(data)
+            stream.on_handshake = lambda data: self._encrypt(_check_alpn).data_received(data)
 
     async def first_message(self) -> Any:
         """Negotiate encryption, and return the first message that does not request it."""
@@ -74,18 +74,21 @@ class Handshake:
                 self._encrypt()
         return message
 
-    def _encrypt(self, objection: Callable[[Tunnel], str] = lambda _: "") -> TlsLayer:
+    def _encrypt(self, check_peer: Callable[[Tunnel], str] = lambda _: "") -> TlsLayer:
         assert self._certificates is not None
         certificates = self._certificates()
         self._tunnel, self._end_point = Tunnel(certificates.sql), certificates.end_point
         layer = TlsLayer(
-            self._transport, self._tunnel, partial(self._gate.tls_failed, "sql", self._host), objection
+            self._transport,
+            self._tunnel,
+            partial(self._authenticator.log_tls_failure, "sql", self._host),
+            check_peer,
         )
         self._stream.write_to(layer)
         return layer
 
     @asynccontextmanager
-    async def logging_in(self, user: str, database: str) -> AsyncIterator[None]:
+    async def authenticate(self, user: str, database: str) -> AsyncIterator[None]:
         """Authenticate the client, then run the block, which may still refuse it. The outcome goes to the audit log."""
         tunnel = self._tunnel
         if self._transport.is_closing() or not (self._host or self._in_process):
@@ -94,23 +97,23 @@ class Handshake:
             user, database, self._host, tunnel is not None, tunnel.peer_name() if tunnel else None
         )
         try:
-            method = await self._prove(client)
+            method = await self._run_authentication(client)
             yield
         except TxndbError as error:
-            self._gate.refused("sql", client, error)
+            self._authenticator.log_refusal("sql", client, error)
             raise
-        self._gate.admitted("sql", client, method)
+        self._authenticator.log_login("sql", client, method)
 
-    async def _prove(self, client: Client) -> str:
-        gate = self._gate
-        method = "trust" if self._in_process else await gate.method_for(client)
+    async def _run_authentication(self, client: Client) -> str:
+        authenticator = self._authenticator
+        method = "trust" if self._in_process else await authenticator.method_for(client)
         if method != "password":
             return method
-        login = await gate.find(client.user)
-        exchange = Exchange(gate.verifier_of(client.user, login), self._end_point)
+        login = await authenticator.find(client.user)
+        exchange = Exchange(authenticator.verifier_of(client.user, login), self._end_point)
         challenge = exchange.challenge(await self._ask(_SASL, exchange.offer()))
         signature = exchange.confirm(await self._ask(_SASL_CONTINUE, challenge))
-        await gate.judge(client, login, proved=signature is not None)
+        await authenticator.check_password(client, login, proved=signature is not None)
         assert signature is not None
         self._stream.out.append(backend.authentication(_SASL_FINAL, signature))
         return exchange.mechanism.decode().lower()

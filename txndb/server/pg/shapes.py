@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from txndb.errors import InternalError, ProtocolError
 from txndb.pgwire import backend
-from txndb.server.pg.clienttext import converted, decoder_for, encoder_for, is_text
+from txndb.server.pg.clienttext import decoder_for, encoder_for, is_text, transcoding_for
 from txndb.server.pg.contract import Decoder, TypeIO, WireColumn, WireSession
 
 CACHE_ENTRIES_MAX: Final = 1024
@@ -55,7 +55,7 @@ class _Entry:
         self.shapes: dict[tuple[tuple[int, ...], str, str, object], Shape] = {}
 
 
-def spread(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
+def expand_formats(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
     """Return one format code per item. No codes mean all text, and a single code applies to all."""
     if not formats:
         return (0,) * count
@@ -66,7 +66,7 @@ def spread(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
     return formats
 
 
-class Shapes:
+class CodecCache:
     """A server's caches of result shapes and parameter decoders."""
 
     __slots__ = ("_decoders", "_entries", "_types")
@@ -105,8 +105,8 @@ class Shapes:
 
     def _make(self, columns: Sequence[WireColumn], formats: tuple[int, ...], session: WireSession) -> Shape:
         time_zone = session.parameters["TimeZone"]
-        encoding = converted(session.parameters["client_encoding"])
-        wide = spread(formats, len(columns))
+        encoding = transcoding_for(session.parameters["client_encoding"])
+        wide = expand_formats(formats, len(columns))
         described = [
             backend.Column(c.name, c.table_oid, c.column_no, c.type_oid, c.type_len, c.typmod, code)
             for c, code in zip(columns, wide, strict=True)
@@ -136,12 +136,12 @@ class Shapes:
         key = (tuple(oids), formats, time_zone, client_encoding, getattr(session.env, "styles", None))
         decoders = self._decoders.get(key)
         if decoders is None:
-            wide = spread(formats, len(oids))
+            wide = expand_formats(formats, len(oids))
             env = session.env
             made = [
                 self._types.decoder(oid, code, time_zone, env) for oid, code in zip(oids, wide, strict=True)
             ]
-            encoding = converted(client_encoding)
+            encoding = transcoding_for(client_encoding)
             if encoding is not None:
                 made = [
                     decoder_for(encoding, decoder) if is_text(oid, code) else decoder

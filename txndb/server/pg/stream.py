@@ -22,8 +22,8 @@ from typing import Any, Final, Protocol, cast
 from txndb import silence
 from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
-from txndb.server.pg.clienttext import answers_out, converted, strings_in
-from txndb.server.pg.contract import WireBound
+from txndb.server.pg.clienttext import request_transcoder, transcode_responses, transcoding_for
+from txndb.server.pg.contract import WireTimeout
 from txndb.sql.types.encodings import Encoding
 from txndb.tls.tunnel import HANDSHAKE
 
@@ -36,7 +36,7 @@ class GoneError(Exception):
     """The client's connection is lost or closed, and nothing more can be sent."""
 
 
-class Reader(Protocol):
+class StreamConsumer(Protocol):
     """The consumer of a stream's messages and events."""
 
     process_id: int
@@ -54,9 +54,9 @@ class Reader(Protocol):
 class PgStream(asyncio.Protocol):
     """The buffered message stream of one connection, with the flow control that the module's docstring specifies."""
 
-    def __init__(self, limits: NodeLimits, reader: Reader) -> None:
+    def __init__(self, limits: NodeLimits, consumer: StreamConsumer) -> None:
         self._limits = limits
-        self._reader = reader
+        self._consumer = consumer
         self._parser = frontend.FrontendParser(limits)
         self.queue: deque[Any] = deque()
         """The received messages that are not handled yet. The consumer may pop them itself."""
@@ -71,26 +71,28 @@ class PgStream(asyncio.Protocol):
         self.writing_paused = False
         self.gone = False
         self._encoding: Encoding | None = None
-        self._next_look: asyncio.TimerHandle | None = None
+        self._liveness_timer: asyncio.TimerHandle | None = None
         self.on_handshake: Callable[[bytes], None] | None = None
         """This callback gets the connection's first bytes if they start a TLS handshake."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of asyncio's
-        self._reader.on_open(self._transport)
+        self._consumer.on_open(self._transport)
         if (sock := transport.get_extra_info("socket")) is not None:
-            self._look_later(sock)
+            self._schedule_liveness_check(sock)
 
-    def _look_later(self, sock: socket.socket) -> None:
-        self._next_look = asyncio.get_running_loop().call_later(silence.LOOK_S, self._look, sock)
+    def _schedule_liveness_check(self, sock: socket.socket) -> None:
+        self._liveness_timer = asyncio.get_running_loop().call_later(
+            silence.LOOK_S, self._check_liveness, sock
+        )
 
-    def _look(self, sock: socket.socket) -> None:
+    def _check_liveness(self, sock: socket.socket) -> None:
         assert self._transport is not None
         if silence.has_vanished(sock):
-            log.warning("connection %d: the client has vanished", self._reader.process_id)
+            log.warning("connection %d: the client has vanished", self._consumer.process_id)
             self._transport.abort()
         else:
-            self._look_later(sock)
+            self._schedule_liveness_check(sock)
 
     # in
 
@@ -117,8 +119,8 @@ class PgStream(asyncio.Protocol):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self._next_look is not None:
-            self._next_look.cancel()
+        if self._liveness_timer is not None:
+            self._liveness_timer.cancel()
         self._lost()
 
     def pause_writing(self) -> None:
@@ -134,7 +136,7 @@ class PgStream(asyncio.Protocol):
         if self.gone:
             return
         self.gone = True
-        self._reader.on_lost()
+        self._consumer.on_lost()
         self.resume_writing()
         self.wake()
 
@@ -152,14 +154,14 @@ class PgStream(asyncio.Protocol):
         """Write through the TLS layer that was inserted above the socket."""
         self._transport = transport
 
-    def trust(self) -> None:
+    def trust_client(self) -> None:
         """Allow full-size messages, now that the client has logged in."""
-        self._parser.trusted()
+        self._parser.trust_peer()
 
-    def speak(self, client_encoding: str) -> None:
+    def set_client_encoding(self, client_encoding: str) -> None:
         """Transcode the client's text from and to this encoding from now on."""
-        self._encoding = converted(client_encoding)
-        self._parser.convert_strings(None if self._encoding is None else strings_in(self._encoding))
+        self._encoding = transcoding_for(client_encoding)
+        self._parser.convert_strings(None if self._encoding is None else request_transcoder(self._encoding))
 
     async def next(self) -> Any:
         """Wait for the next message."""
@@ -172,17 +174,17 @@ class PgStream(asyncio.Protocol):
                 self._reading_paused = False
                 assert self._transport is not None
                 self._transport.resume_reading()
-            self._reader.before_wait()
+            self._consumer.before_wait()
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter
             self._waiter = None
         return queue.popleft()
 
-    async def next_within(self, bound: WireBound | None) -> Any:
+    async def next_within(self, timeout: WireTimeout | None) -> Any:
         """Wait for the next message, and raise the timeout's error if none arrives in time."""
-        if bound is None or self.queue:
+        if timeout is None or self.queue:
             return await self.next()
-        seconds, error = bound
+        seconds, error = timeout
         try:
             async with asyncio.timeout(max(seconds, 0.0)):
                 return await self.next()
@@ -207,7 +209,9 @@ class PgStream(asyncio.Protocol):
         if out:
             if self._transport is not None and not self.gone:
                 data = b"".join(out)
-                self._transport.write(data if self._encoding is None else answers_out(data, self._encoding))
+                self._transport.write(
+                    data if self._encoding is None else transcode_responses(data, self._encoding)
+                )
             out.clear()
             self._complete_at = -1
 
@@ -227,7 +231,7 @@ class PgStream(asyncio.Protocol):
                     await self._drained
                     self._drained = None
         except TimeoutError:
-            log.warning("connection %d: the client does not read its answer", self._reader.process_id)
+            log.warning("connection %d: the client does not read its answer", self._consumer.process_id)
             assert self._transport is not None
             self._transport.abort()
             raise GoneError from None

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from txndb.aio.waiting import Suspending
+from txndb.aio.waiting import AsyncioWaiter
 from txndb.client import Error
 from txndb.client.dial import TcpDialer
 from txndb.client.loading import loader
@@ -25,7 +25,7 @@ CONNECT_TIMEOUT_S: Final = 4
 _RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
 
 
-class Answer(msgspec.Struct, frozen=True):
+class StatementResult(msgspec.Struct, frozen=True):
     """The command tag and rows of one statement."""
 
     tag: str
@@ -39,13 +39,13 @@ class Channel(Protocol):
     def broken(self) -> bool: ...
     @property
     def idle(self) -> bool: ...
-    async def ask(self, sql: str, params: tuple[Any, ...]) -> Answer: ...
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult: ...
     def close(self) -> None: ...
     def cut(self) -> None:
         """Break the connection while an `ask` is waiting."""
 
 
-class OwnChannel:
+class DriverChannel:
     """A `Channel` over txndb's driver. Values are sent as text; statements are prepared never or at their second
     use."""
 
@@ -65,7 +65,7 @@ class OwnChannel:
             connect_timeout_s=CONNECT_TIMEOUT_S,
             protection=TlsOptions.of(tls or {}),
         )
-        return cls(await TcpDialer(target).open({}, Suspending()), rng.random() < 0.5)
+        return cls(await TcpDialer(target).open({}, AsyncioWaiter()), rng.random() < 0.5)
 
     @property
     def broken(self) -> bool:
@@ -75,7 +75,7 @@ class OwnChannel:
     def idle(self) -> bool:
         return self._wire.status == "I"
 
-    async def ask(self, sql: str, params: tuple[Any, ...]) -> Answer:
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult:
         try:
             answer, *_ = await self._wire.roundtrip(
                 self._bound(sql, params) if params else frontend.query(sql)
@@ -88,7 +88,7 @@ class OwnChannel:
             tuple(None if raw is None else load(raw) for load, raw in zip(loads, row, strict=True))
             for row in answer.rows
         ]
-        return Answer(answer.tag, rows)
+        return StatementResult(answer.tag, rows)
 
     def _bound(self, sql: str, params: tuple[Any, ...]) -> bytes:
         oids, values = zip(*map(adapt, params), strict=True)

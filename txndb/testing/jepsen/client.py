@@ -25,14 +25,14 @@ import msgspec
 from txndb.checkers.history import History
 from txndb.client import Error
 from txndb.errors import OutcomeUnknownError, RetryError, SqlError
-from txndb.testing.jepsen.channel import Answer, Channel, OwnChannel
+from txndb.testing.jepsen.channel import Channel, DriverChannel, StatementResult
 from txndb.workloads.api import ConnectionLostError
 from txndb.workloads.recording import RecordingClient
 
 _UNKNOWN: Final = ("08007", "40003")
 
 
-class Doubt(msgspec.Struct, frozen=True):
+class UnknownOutcome(msgspec.Struct, frozen=True):
     """An outcome that a client did not learn. It is the database's fault if the gateway, `node`, was alive from
     `from_s` to `to_s` (seconds since the run began). `index` is the operation's line in the history."""
 
@@ -56,7 +56,7 @@ async def _open_channel(
     try:
         from txndb.testing.jepsen.libpq import LibpqChannel
     except ImportError:
-        return await OwnChannel.open(host, port, database, rng, tls)
+        return await DriverChannel.open(host, port, database, rng, tls)
     return await LibpqChannel.open(host, port, database, rng, tls)
 
 
@@ -100,7 +100,7 @@ class WireConnection:
         """Whether a transaction block is open, failed or not."""
         return not self.broken and not self._channel.idle
 
-    async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> Answer:
+    async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> StatementResult:
         """Run one statement; raises the node's error as a `TxndbError`, or `ConnectionLostError`."""
         if self.broken:
             raise ConnectionLostError("the connection is closed")
@@ -162,7 +162,7 @@ class WireClient(RecordingClient):
     ) -> None:
         """`began_s` is the monotonic time at which the history starts. `tls` holds libpq's TLS parameters."""
         super().__init__(number, rng, history, count, clients=clients, locking=locking)
-        self.doubts: list[Doubt] = []
+        self.unknown_outcomes: list[UnknownOutcome] = []
         self._nodes = nodes
         self._tls = tls
         self._gateway: WireConnection | None = None
@@ -187,5 +187,7 @@ class WireClient(RecordingClient):
         if kind == "info" and gateway is not None and gateway.undecided:
             invoked = next(op for op in reversed(self._history.ops) if op.process == self.process)
             from_s, to_s = gateway.heard_s - self._began_s, time.monotonic() - self._began_s
-            self.doubts.append(Doubt(invoked.index, gateway.node, from_s, to_s, error or ""))
+            self.unknown_outcomes.append(
+                UnknownOutcome(invoked.index, gateway.node, from_s, to_s, error or "")
+            )
         super()._finish(kind, f, value, key, error)

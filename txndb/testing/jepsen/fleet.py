@@ -38,7 +38,7 @@ from txndb.tools.localcluster import LocalNode
 _TRACE: Final = "Traceback "
 _STAMP: Final = re.compile(r"\d{4}-\d\d-\d\dT")
 _RAISED: Final = re.compile(r"[A-Za-z_][\w.]*(:|$)")
-_MEANT: Final = (StoreError, DiskFullError, UnavailableError)
+_DELIBERATE_EXITS: Final = (StoreError, DiskFullError, UnavailableError)
 READY_TIMEOUT_S: Final = 45.0
 
 
@@ -53,12 +53,12 @@ class State(enum.Enum):
 
 
 @dataclass
-class Member:
+class FleetNode:
     """One node of the fleet. `disturbances` are (from, to) in monotonic seconds; `to` is 0 for an ongoing one."""
 
     number: int
     process: LocalNode
-    door: str
+    advertised: str
     state: State = State.DOWN
     disk: SmallDisk | None = None
     clock: Path | None = None
@@ -92,7 +92,7 @@ class Fleet:
         self.keyring = Keyring(directory / "certs") if setup.secure else None
         self.problems: list[str] = []
         self.links = make_links(self._pids)
-        self._members: dict[int, Member] = {}
+        self._members: dict[int, FleetNode] = {}
         self._note = note
         self._closed = False
 
@@ -113,10 +113,10 @@ class Fleet:
         """Add a node and return its number. If it fails to start under faults, `restart_down_nodes` tries again."""
         number = max(self._members) + 1
         self._make(number)
-        self.revive([number])
+        self.restart([number])
         return number
 
-    def revive(self, numbers: Sequence[int]) -> bool:
+    def restart(self, numbers: Sequence[int]) -> bool:
         """Start nodes that are down, all at once, because alone each may find no quorum. Return whether all of them
         serve. A node that exits during its start is only noted."""
         down = [self._members[n] for n in numbers if self._members[n].state is State.DOWN]
@@ -154,7 +154,7 @@ class Fleet:
         member = self._members[number]
         if member.state is State.PAUSED:
             self._signal(member, signal.SIGCONT)
-            self._calm(member, State.UP)
+            self._end_disturbance(member, State.UP)
 
     def skew(self, number: int, offset_us: int) -> None:
         """Offset a node's wall clock. This needs a setup with `faked_clocks`."""
@@ -180,12 +180,12 @@ class Fleet:
         """Allow a node to exit by itself for this reason, or forbid it with ""."""
         self._members[number].excuse = why
 
-    def mend(self) -> bool:
+    def restart_down_nodes(self) -> bool:
         """Start every node that is down or has exited, and return whether all that should serve do so."""
-        self.notice()
-        return self.revive([n for n in self.numbers() if self.state(n) is not State.PAUSED])
+        self.detect_exits()
+        return self.restart([n for n in self.numbers() if self.state(n) is not State.PAUSED])
 
-    def notice(self) -> None:
+    def detect_exits(self) -> None:
         """Mark nodes that exited by themselves as down, and record a problem if that was not allowed."""
         for member in self._members.values():
             if member.state is State.UP and not member.process.is_running:
@@ -293,22 +293,24 @@ class Fleet:
             prefix=place.prefix,
             keyring=self.keyring,
         )
-        made = Member(number, process, place.advertise, disk=disk, clock=clock)
+        made = FleetNode(number, process, place.advertise, disk=disk, clock=clock)
         # A new dictionary, for another thread may be going through the old one.
         self._members = {**self._members, number: made}
 
-    def _spawn(self, member: Member) -> None:
-        others = [m.door for m in self._members.values() if m.process.ready is not None and m is not member]
+    def _spawn(self, member: FleetNode) -> None:
+        others = [
+            m.advertised for m in self._members.values() if m.process.ready is not None and m is not member
+        ]
         if self._closed:
             raise StoreError("the run is over")
         member.state = State.STARTING
         member.process.spawn(others)
 
-    def _must_be_ready(self, member: Member) -> None:
+    def _must_be_ready(self, member: FleetNode) -> None:
         member.process.wait_ready(READY_TIMEOUT_S)
-        self._calm(member, State.UP)
+        self._end_disturbance(member, State.UP)
 
-    def _disturb(self, member: Member, state: State) -> None:
+    def _disturb(self, member: FleetNode, state: State) -> None:
         """Begin a disturbance. If the process exited at an unknown time, count from the end of the last one."""
         member.state = state
         ends = [to_s for _, to_s in member.disturbances]
@@ -316,12 +318,12 @@ class Fleet:
             from_s = time.monotonic() if member.process.is_running else max(ends, default=0.0)
             member.disturbances.append((from_s, 0.0))
 
-    def _calm(self, member: Member, state: State) -> None:
+    def _end_disturbance(self, member: FleetNode, state: State) -> None:
         member.state = state
         if member.disturbances and not member.disturbances[-1][1]:
             member.disturbances[-1] = (member.disturbances[-1][0], time.monotonic())
 
-    def _leases(self, member: Member) -> int:
+    def _leases(self, member: FleetNode) -> int:
         try:
             status = member.process.status()
         except OSError:  # A node that does not answer counts as holding no leases.
@@ -329,7 +331,7 @@ class Fleet:
         return sum(1 for one in status["ranges"] if one["leads"])
 
     @staticmethod
-    def _signal(member: Member, number: signal.Signals) -> None:
+    def _signal(member: FleetNode, number: signal.Signals) -> None:
         process = member.process.process
         if process is not None and process.poll() is None:
             os.kill(process.pid, number)
@@ -365,6 +367,6 @@ def _fault(lines: list[str], at: int) -> str:
     block = list(itertools.takewhile(lambda line: not _STAMP.match(line), lines[at:]))
     raised = [line for line in block if _RAISED.match(line) and not line.startswith(_TRACE)]
     last = raised[-1] if raised else block[-1]
-    if any(last.startswith(f"{kind.__module__}.{kind.__qualname__}") for kind in _MEANT):
+    if any(last.startswith(f"{kind.__module__}.{kind.__qualname__}") for kind in _DELIBERATE_EXITS):
         return ""
     return f"{lines[at - 1][:200] if at else ''} … {last[:300]}"

@@ -16,7 +16,7 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import TransactionStatus
 
-from txndb.testing.jepsen.channel import CONNECT_TIMEOUT_S, Answer, Channel
+from txndb.testing.jepsen.channel import CONNECT_TIMEOUT_S, Channel, StatementResult
 from txndb.tools.libpq import as_our_error
 
 _PREPARE_AFTER: Final = (None, 0, 2)
@@ -57,14 +57,14 @@ class LibpqChannel:
     def idle(self) -> bool:
         return self._connection.info.transaction_status == TransactionStatus.IDLE
 
-    async def ask(self, sql: str, params: tuple[Any, ...]) -> Answer:
+    async def ask(self, sql: str, params: tuple[Any, ...]) -> StatementResult:
         try:
             cursor: psycopg.AsyncRawCursor[Any] = psycopg.AsyncRawCursor(self._connection)
             await cursor.execute(sql.encode(), params or None, binary=self._binary)
             rows = await cursor.fetchall() if cursor.description is not None else []
         except psycopg.Error as error:
             raise as_our_error(error) from error
-        return Answer(cursor.statusmessage or "", rows)
+        return StatementResult(cursor.statusmessage or "", rows)
 
     def close(self) -> None:
         self._connection.pgconn.finish()

@@ -74,8 +74,8 @@ class ProxyLinks:
 
     def place(self, node: int) -> Place:
         port = free_port()
-        door = self._proxy.open_door(node, (HOST, port))
-        return Place(rpc=f"{HOST}:{port}", advertise=f"{HOST}:{door}")
+        proxy_port = self._proxy.listen_for_peers(node, (HOST, port))
+        return Place(rpc=f"{HOST}:{port}", advertise=f"{HOST}:{proxy_port}")
 
     def block(self, links: Iterable[Link]) -> None:
         self._proxy.block(links)

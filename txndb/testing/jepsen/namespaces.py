@@ -268,9 +268,9 @@ class NamespaceLinks:
                 lines.append(f"add rule inet faults arriving ip saddr {self._address(sender)} counter drop")
         for (sender, receiver), percent in sorted(self._lost.items()):
             if receiver == node:
-                chance = f"numgen random mod 100 < {percent}"
+                probability = f"numgen random mod 100 < {percent}"
                 lines.append(
-                    f"add rule inet faults arriving ip saddr {self._address(sender)} {chance} counter drop"
+                    f"add rule inet faults arriving ip saddr {self._address(sender)} {probability} counter drop"
                 )
         return "\n".join(lines) + "\n"
 

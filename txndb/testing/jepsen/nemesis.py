@@ -35,7 +35,7 @@ _WITHIN: Final = 0.9
 """The largest clock offset as a fraction of E, in rounds where the bound must hold."""
 
 
-class Happening(msgspec.Struct):
+class JournalEntry(msgspec.Struct):
     """A fault, or a note if `kind` is "note". Times are seconds since the run began; `to_s` is 0 until a fault ends."""
 
     from_s: float
@@ -49,7 +49,7 @@ class Journal:
 
     def __init__(self, path: Path, began_s: float) -> None:
         """`began_s` is the monotonic time from which event times count."""
-        self.happenings: list[Happening] = []
+        self.entries: list[JournalEntry] = []
         self._began_s = began_s
         self._lock = threading.Lock()
         self._file: TextIO = open(path, "w", encoding="utf-8")  # noqa: SIM115 - closed by `close`
@@ -61,28 +61,28 @@ class Journal:
     def note(self, text: str) -> None:
         """Record an event that is not a fault."""
         now = self.now_s()
-        self._keep(Happening(now, now, "note", text))
+        self._keep(JournalEntry(now, now, "note", text))
         self._write("note", "note", text)
 
-    def begin(self, kind: str, what: str) -> Happening:
+    def begin(self, kind: str, what: str) -> JournalEntry:
         """Record the start of a fault."""
-        happening = Happening(self.now_s(), 0.0, kind, what)
-        self._keep(happening)
+        entry = JournalEntry(self.now_s(), 0.0, kind, what)
+        self._keep(entry)
         self._write("begin", kind, what)
-        return happening
+        return entry
 
-    def end(self, happening: Happening) -> None:
+    def end(self, entry: JournalEntry) -> None:
         """Record the end of a fault."""
-        happening.to_s = self.now_s()
-        self._write("end", happening.kind, happening.what)
+        entry.to_s = self.now_s()
+        self._write("end", entry.kind, entry.what)
 
     def close(self) -> None:
         """Close the file."""
         self._file.close()
 
-    def _keep(self, happening: Happening) -> None:
+    def _keep(self, entry: JournalEntry) -> None:
         with self._lock:
-            self.happenings.append(happening)
+            self.entries.append(entry)
 
     def _write(self, event: str, kind: str, what: str) -> None:
         line = msgspec.json.encode({"time_s": self.now_s(), "event": event, "kind": kind, "what": what})
@@ -91,7 +91,7 @@ class Journal:
             self._file.flush()
 
 
-class Scene:
+class FaultContext:
     """The context in which one lane chooses and applies faults. `wait` returns early when the run stops."""
 
     def __init__(self, fleet: Fleet, rng: Random, stop: threading.Event, journal: Journal) -> None:
@@ -124,7 +124,7 @@ class Scene:
                 chosen = [leaders[0], *[n for n in chosen if n != leaders[0]]][: len(chosen)]
         return chosen
 
-    def few(self) -> int:
+    def victim_count(self) -> int:
         """Choose how many nodes a fault hits: mostly one, sometimes two, rarely all."""
         draw = self.rng.random()
         everybody = len(self.fleet.numbers())
@@ -133,99 +133,99 @@ class Scene:
     @contextmanager
     def fault(self, kind: str, what: str) -> Iterator[None]:
         """Record a fault that lasts for the duration of the block."""
-        happening = self.journal.begin(kind, what)
+        entry = self.journal.begin(kind, what)
         try:
             yield
         finally:
-            self.journal.end(happening)
+            self.journal.end(entry)
 
 
 # --- processes
 
 
-def kill(scene: Scene) -> None:
+def kill(context: FaultContext) -> None:
     """SIGKILL some nodes, and start them again."""
-    victims = scene.victims(scene.few())
-    with scene.fault("kill", f"nodes {victims}"):
+    victims = context.victims(context.victim_count())
+    with context.fault("kill", f"nodes {victims}"):
         for node in victims:
-            scene.fleet.kill(node)
-        scene.hold()
-        scene.fleet.revive(victims)
+            context.fleet.kill(node)
+        context.hold()
+        context.fleet.restart(victims)
 
 
-def term(scene: Scene) -> None:
+def term(context: FaultContext) -> None:
     """Stop a node with SIGTERM, so that it drains and transfers its leases, and start it again."""
-    for node in scene.victims(1):
-        with scene.fault("term", f"node {node}"):
-            code = scene.fleet.stop(node)
+    for node in context.victims(1):
+        with context.fault("term", f"node {node}"):
+            code = context.fleet.stop(node)
             if code:
-                scene.fleet.problems.append(f"node {node} ended with {code} on SIGTERM")
-            scene.wait(scene.rng.uniform(0, 2))
-            scene.fleet.revive([node])
+                context.fleet.problems.append(f"node {node} ended with {code} on SIGTERM")
+            context.wait(context.rng.uniform(0, 2))
+            context.fleet.restart([node])
 
 
-def pause(scene: Scene) -> None:
+def pause(context: FaultContext) -> None:
     """Pause some nodes with SIGSTOP for a while, so that they resume with stale state."""
-    victims = scene.victims(scene.few())
-    with scene.fault("pause", f"nodes {victims}"):
+    victims = context.victims(context.victim_count())
+    with context.fault("pause", f"nodes {victims}"):
         try:
             for node in victims:
-                scene.fleet.pause(node)
-            scene.hold()
+                context.fleet.pause(node)
+            context.hold()
         finally:
             for node in victims:
-                scene.fleet.resume(node)
+                context.fleet.resume(node)
 
 
-def disk_full(scene: Scene) -> None:
+def disk_full(context: FaultContext) -> None:
     """Fill a node's disk for a while."""
-    small = sorted(scene.fleet.setup.small_disks & set(scene.fleet.numbers(State.UP)))
+    small = sorted(context.fleet.setup.small_disks & set(context.fleet.numbers(State.UP)))
     if not small:
         return
-    node = scene.rng.choice(small)
-    with scene.fault("disk-full", f"node {node}"):
-        scene.fleet.fill_disk(node)
-        scene.hold()
-        scene.fleet.release_disk(node)
-        scene.fleet.notice()
-        scene.fleet.revive([node])
-    if scene.fleet.state(node) is State.UP:
-        scene.fleet.excuse(node, "")
+    node = context.rng.choice(small)
+    with context.fault("disk-full", f"node {node}"):
+        context.fleet.fill_disk(node)
+        context.hold()
+        context.fleet.release_disk(node)
+        context.fleet.detect_exits()
+        context.fleet.restart([node])
+    if context.fleet.state(node) is State.UP:
+        context.fleet.excuse(node, "")
 
 
-def membership(scene: Scene) -> None:
+def membership(context: FaultContext) -> None:
     """Add a node the first time; later, stop one node permanently, once."""
-    if not scene.added:
-        scene.added = True
-        with scene.fault("membership", "a node joins"):
-            number = scene.fleet.add()
-        scene.journal.note(f"node {number} has joined: {scene.fleet.state(number).value}")
-    elif not scene.ended_for_good and len(scene.fleet.numbers(State.UP)) >= 4:
-        scene.ended_for_good = True
-        small = scene.fleet.setup.small_disks
-        node = next((n for n in scene.victims(9) if n not in small), 0)
+    if not context.added:
+        context.added = True
+        with context.fault("membership", "a node joins"):
+            number = context.fleet.add()
+        context.journal.note(f"node {number} has joined: {context.fleet.state(number).value}")
+    elif not context.ended_for_good and len(context.fleet.numbers(State.UP)) >= 4:
+        context.ended_for_good = True
+        small = context.fleet.setup.small_disks
+        node = next((n for n in context.victims(9) if n not in small), 0)
         if node:
-            with scene.fault("membership", f"node {node} is stopped for good"):
-                scene.fleet.stop(node, forever=True)
-                scene.hold()
+            with context.fault("membership", f"node {node} is stopped for good"):
+                context.fleet.stop(node, forever=True)
+                context.hold()
 
 
 # --- network and clocks
 
 
-def partition(scene: Scene) -> None:
+def partition(context: FaultContext) -> None:
     """Cut links for a while: into halves, around one node or the busiest leader, in one direction only, into a ring, or
     into two halves with a bridge."""
-    nodes = scene.fleet.numbers()
+    nodes = context.fleet.numbers()
     if len(nodes) < 2:
         return
-    name, links = draw_partition(scene.rng, nodes, scene.fleet.leaders)
-    with scene.fault("partition", name):
-        scene.fleet.links.block(links)
+    name, links = draw_partition(context.rng, nodes, context.fleet.leaders)
+    with context.fault("partition", name):
+        context.fleet.links.block(links)
         try:
-            scene.hold()
+            context.hold()
         finally:
-            scene.fleet.links.unblock(links)
+            context.fleet.links.unblock(links)
 
 
 def draw_partition(
@@ -259,72 +259,72 @@ def draw_partition(
     return f"node {alone} alone{' (leader)' if kind == 'leader' else ''}", halves([alone], others)
 
 
-def delay(scene: Scene) -> None:
+def delay(context: FaultContext) -> None:
     """Delay the traffic between nodes for a while."""
-    links = _some_links(scene)
+    links = _some_links(context)
     if not links:
         return
-    seconds = scene.rng.choice(_DELAYS_S)
-    with scene.fault("delay", f"{seconds * 1000:g} ms on {len(links)} links"):
-        scene.fleet.links.delay(links, seconds)
+    seconds = context.rng.choice(_DELAYS_S)
+    with context.fault("delay", f"{seconds * 1000:g} ms on {len(links)} links"):
+        context.fleet.links.delay(links, seconds)
         try:
-            scene.hold()
+            context.hold()
         finally:
-            scene.fleet.links.delay(links, 0)
+            context.fleet.links.delay(links, 0)
 
 
-def loss(scene: Scene) -> None:
+def loss(context: FaultContext) -> None:
     """Drop packets between nodes for a while."""
-    links = _some_links(scene)
+    links = _some_links(context)
     if not links:
         return
-    percent = scene.rng.choice(_LOSSES)
-    with scene.fault("loss", f"{percent} % on {len(links)} links"):
-        scene.fleet.links.lose(links, percent)
+    percent = context.rng.choice(_LOSSES)
+    with context.fault("loss", f"{percent} % on {len(links)} links"):
+        context.fleet.links.lose(links, percent)
         try:
-            scene.hold()
+            context.hold()
         finally:
-            scene.fleet.links.lose(links, 0)
+            context.fleet.links.lose(links, 0)
 
 
-def _some_links(scene: Scene) -> list[Link]:
+def _some_links(context: FaultContext) -> list[Link]:
     """Choose all links or those of one node. A single-node cluster has none."""
-    nodes = scene.fleet.numbers()
-    if scene.rng.random() < 0.4:
+    nodes = context.fleet.numbers()
+    if context.rng.random() < 0.4:
         return [(a, b) for a in nodes for b in nodes if a != b]
-    one = scene.rng.choice(nodes)
+    one = context.rng.choice(nodes)
     return halves([one], [node for node in nodes if node != one])
 
 
-def clock(scene: Scene) -> None:
+def clock(context: FaultContext) -> None:
     """Step some clocks, within the error bound that the nodes were given."""
-    bound = int(scene.fleet.setup.error_us * _WITHIN)
-    nodes = scene.fleet.numbers()
-    chosen = scene.rng.sample(nodes, scene.rng.randrange(1, len(nodes) + 1))
-    offsets = {node: scene.rng.randrange(-bound, bound + 1) for node in chosen}
-    with scene.fault(
+    bound = int(context.fleet.setup.error_us * _WITHIN)
+    nodes = context.fleet.numbers()
+    chosen = context.rng.sample(nodes, context.rng.randrange(1, len(nodes) + 1))
+    offsets = {node: context.rng.randrange(-bound, bound + 1) for node in chosen}
+    with context.fault(
         "clock", ", ".join(f"node {n} {us / 1000:+.1f} ms" for n, us in sorted(offsets.items()))
     ):
         for node, offset_us in offsets.items():
-            scene.fleet.skew(node, offset_us)
-        scene.hold()
+            context.fleet.skew(node, offset_us)
+        context.hold()
         for node in offsets:
-            scene.fleet.skew(node, 0)
+            context.fleet.skew(node, 0)
 
 
-def clock_beyond(scene: Scene) -> None:
+def clock_beyond(context: FaultContext) -> None:
     """Move one clock beyond the error bound. The node may exit, but no data may be lost."""
-    bound = scene.fleet.setup.error_us
-    node = scene.rng.choice(scene.fleet.numbers())
-    offset_us = scene.rng.choice((-1, 1)) * bound * scene.rng.choice((2, 10, 100, 1000))
-    scene.fleet.excuse(node, "clock")
-    with scene.fault("clock-beyond", f"node {node} {offset_us / 1000:+.0f} ms"):
-        scene.fleet.skew(node, offset_us)
-        scene.hold()
-        scene.fleet.skew(node, 0)
+    bound = context.fleet.setup.error_us
+    node = context.rng.choice(context.fleet.numbers())
+    offset_us = context.rng.choice((-1, 1)) * bound * context.rng.choice((2, 10, 100, 1000))
+    context.fleet.excuse(node, "clock")
+    with context.fault("clock-beyond", f"node {node} {offset_us / 1000:+.0f} ms"):
+        context.fleet.skew(node, offset_us)
+        context.hold()
+        context.fleet.skew(node, 0)
 
 
-Fault = Callable[[Scene], None]
+Fault = Callable[[FaultContext], None]
 PROCESS_FAULTS: Final[dict[str, Fault]] = {
     "kill": kill,
     "pause": pause,
@@ -352,11 +352,11 @@ class Nemesis:
         self._threads = []
         for lane, faults in (("processes", PROCESS_FAULTS), ("surroundings", OUTER_FAULTS)):
             chosen = [faults[kind] for kind in faults if kind in kinds]
-            scene = Scene(fleet, Random(f"{seed} {lane}"), self._stop, journal)
+            context = FaultContext(fleet, Random(f"{seed} {lane}"), self._stop, journal)
             is_first = faults is PROCESS_FAULTS
             if chosen or is_first:
                 thread = threading.Thread(
-                    target=self._lane, args=(scene, chosen, is_first), name=f"nemesis-{lane}"
+                    target=self._lane, args=(context, chosen, is_first), name=f"nemesis-{lane}"
                 )
                 self._threads.append(thread)
 
@@ -372,19 +372,19 @@ class Nemesis:
             if thread.ident is not None:
                 thread.join()
 
-    def _lane(self, scene: Scene, faults: list[Fault], mends: bool) -> None:
+    def _lane(self, context: FaultContext, faults: list[Fault], restarts: bool) -> None:
         """Run faults in sequence, each kind once before any repeats. With `restarts`, also restart exited nodes."""
         bag: list[Fault] = []
         try:
-            while not scene.is_over:
-                scene.wait(scene.rng.uniform(*PAUSE_S))
-                if scene.is_over:
+            while not context.is_over:
+                context.wait(context.rng.uniform(*PAUSE_S))
+                if context.is_over:
                     return
-                if mends:
-                    scene.fleet.mend()
+                if restarts:
+                    context.fleet.restart_down_nodes()
                 if not bag:
-                    bag = scene.rng.sample(faults, len(faults))
+                    bag = context.rng.sample(faults, len(faults))
                 if bag:
-                    bag.pop()(scene)
+                    bag.pop()(context)
         except Exception as error:  # noqa: BLE001 - a thread's failure is raised by the run that started it
             self.failure = error

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from txndb.checkers.history import Op
-from txndb.testing.jepsen.nemesis import Happening
+from txndb.testing.jepsen.nemesis import JournalEntry
 
 WIDTH: Final = 1100
 LEFT: Final = 70
@@ -61,10 +61,10 @@ def points(ops: Sequence[Op]) -> list[Point]:
     return found
 
 
-def draw(title: str, ops: Sequence[Op], happenings: Sequence[Happening]) -> str:
+def draw(title: str, ops: Sequence[Op], entries: Sequence[JournalEntry]) -> str:
     """Return the SVG of a run."""
     done = points(ops)
-    faults = [h for h in happenings if h.kind != "note"]
+    faults = [h for h in entries if h.kind != "note"]
     ends = [point.to_s for point in done] + [h.to_s for h in faults]
     span_s = max([*ends, 1.0])
     axes = _Axes(span_s)
@@ -109,7 +109,7 @@ class _Axes:
         return parts
 
 
-def _legend(faults: Sequence[Happening]) -> list[str]:
+def _legend(faults: Sequence[JournalEntry]) -> list[str]:
     parts, x = [], float(LEFT)
     kinds = [kind for kind in _BANDS if any(fault.kind == kind for fault in faults)]
     for name, colour, opacity in [(o, c, 1.0) for o, c in _OUTCOMES.items()] + [
@@ -123,7 +123,7 @@ def _legend(faults: Sequence[Happening]) -> list[str]:
     return parts
 
 
-def _bands(axes: _Axes, faults: Sequence[Happening]) -> list[str]:
+def _bands(axes: _Axes, faults: Sequence[JournalEntry]) -> list[str]:
     parts = []
     for fault in faults:
         left, right = axes.x(fault.from_s), axes.x(fault.to_s or axes.span_s)
@@ -151,8 +151,8 @@ def _latency_panel(axes: _Axes, done: Sequence[Point]) -> list[str]:
             f'<line x1="{LEFT}" y1="{y(ms):.1f}" x2="{WIDTH - RIGHT}" y2="{y(ms):.1f}" stroke="#eee"/>'
         )
     every = 1 + len(done) // POINTS_MAX
-    kept = [p for i, p in enumerate(done) if i % every == 0 or p.outcome == "info"]
-    for point in kept:
+    sampled = [p for i, p in enumerate(done) if i % every == 0 or p.outcome == "info"]
+    for point in sampled:
         x, top = axes.x(point.from_s), y((point.to_s - point.from_s) * 1000)
         size = 3 if point.outcome == "info" else 1.6
         parts.append(

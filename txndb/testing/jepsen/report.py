@@ -14,8 +14,8 @@ from typing import Any, Final
 import msgspec
 
 from txndb.checkers.history import Op
-from txndb.testing.jepsen.client import Doubt
-from txndb.testing.jepsen.nemesis import Happening
+from txndb.testing.jepsen.client import UnknownOutcome
+from txndb.testing.jepsen.nemesis import JournalEntry
 
 FINAL_PROCESS: Final = 1_000_000
 """The process that reads everything at the end."""
@@ -39,7 +39,7 @@ class RoundReport(msgspec.Struct, frozen=True):
     faults: dict[str, int]
     violations: list[str]
     lost_writes: int
-    ambiguous: list[Doubt]
+    ambiguous: list[UnknownOutcome]
     """Outcomes that a client did not learn although its gateway lived."""
     longest_gap_ms: int
     """The longest time under faults in which no operation of any client was ok."""
@@ -82,9 +82,9 @@ def longest_gap_ms(ops: Sequence[Op], from_s: float, to_s: float) -> int:
     return int(1000 * max((b - a for a, b in itertools.pairwise(marks)), default=0.0))
 
 
-def fault_counts(happenings: Sequence[Happening]) -> dict[str, int]:
+def fault_counts(entries: Sequence[JournalEntry]) -> dict[str, int]:
     """How many faults of each kind there were."""
-    return dict(sorted(Counter(h.kind for h in happenings if h.kind != "note").items()))
+    return dict(sorted(Counter(h.kind for h in entries if h.kind != "note").items()))
 
 
 def lost_writes(model: str, ops: Sequence[Op]) -> int:

@@ -34,7 +34,7 @@ from txndb.errors import StoreError, TxndbError
 from txndb.limits import STATEMENT_TIMEOUT_US
 from txndb.sim.seeds import derive
 from txndb.testing.jepsen import disk, namespaces
-from txndb.testing.jepsen.client import Doubt, WireClient
+from txndb.testing.jepsen.client import UnknownOutcome, WireClient
 from txndb.testing.jepsen.fleet import Fleet, Setup, State, tracebacks
 from txndb.testing.jepsen.links import NETNS, Links, ProxyLinks
 from txndb.testing.jepsen.nemesis import Journal, Nemesis
@@ -61,9 +61,9 @@ AGREE_S: Final = 60.0
 THINK_S: Final = 0.1
 ERROR_US: Final = 20_000
 """The error bound given to `--clock` in rounds that move clocks."""
-_TOGETHER_US: Final = 2_000
+_SHARED_CLOCK_ERROR_US: Final = 2_000
 """The error bound in other rounds, where all nodes read the same clock."""
-_MAKING: Final = (StoreError, namespaces.ToolError, OSError)
+_SETUP_ERRORS: Final = (StoreError, namespaces.ToolError, OSError)
 
 
 class Round(msgspec.Struct, frozen=True):
@@ -89,7 +89,7 @@ class Round(msgspec.Struct, frozen=True):
         moved = "clock" in self.nemesis or "clock-beyond" in self.nemesis
         small = derive(self.seed, "disk").randrange(2, self.nodes + 1) if "disk-full" in self.nemesis else 0
         return Setup(
-            error_us=ERROR_US if moved else _TOGETHER_US,
+            error_us=ERROR_US if moved else _SHARED_CLOCK_ERROR_US,
             faked_clocks=moved,
             secure=self.secure,
             small_disks=frozenset({small} if small else ()),
@@ -116,13 +116,13 @@ class Runner:
         self.history = History()
         self.workload: Workload = MAKERS[plan.workload](derive(plan.seed, "workload"))
         self.violations: list[str] = []
-        self.ambiguous: list[Doubt] = []
+        self.ambiguous: list[UnknownOutcome] = []
         self.counts: Counter[str] = Counter()
         self._say = say
         self._began_s = time.monotonic()
         self._journal = Journal(directory / "nemesis.jsonl", self._began_s)
         self._clients: list[WireClient] = []
-        self._harm_s = (0.0, 0.0)
+        self._fault_window_s = (0.0, 0.0)
         self._stopping = False
 
     async def run(self) -> RoundReport:
@@ -132,14 +132,14 @@ class Runner:
             with Fleet(
                 self.directory, partial(make_links, self.plan.links), self.plan.setup(), self._journal.note
             ) as fleet:
-                failure = await self._course(fleet)
-                fleet.notice()
-                self.ambiguous = self._never_told(fleet)
+                failure = await self._run_phases(fleet)
+                fleet.detect_exits()
+                self.ambiguous = self._ambiguous_outcomes(fleet)
                 self.violations += fleet.problems
                 self.violations += tracebacks(fleet.log_paths())
             if not failure:
                 self._judge()
-        except _MAKING as error:
+        except _SETUP_ERRORS as error:
             failure = f"{type(error).__name__}: {error}"
         finally:
             self._journal.close()
@@ -152,7 +152,7 @@ class Runner:
 
     # --- phases
 
-    async def _course(self, fleet: Fleet) -> str:
+    async def _run_phases(self, fleet: Fleet) -> str:
         """Run all phases that need nodes. Return a failure that is not a violation, or ""."""
         await asyncio.to_thread(fleet.start, self.plan.nodes)
         self._say(f"{self.plan.nodes} nodes serve ({fleet.links.kind}); setting up")
@@ -166,7 +166,7 @@ class Runner:
         self._clients = [self._client(fleet, number) for number in range(self.plan.clients)]
         tasks = [asyncio.create_task(self._work(client)) for client in self._clients]
         try:
-            failure = await self._harm(fleet)
+            failure = await self._inject_faults(fleet)
             if not failure:
                 await self._recover(fleet)
             self._stopping = True
@@ -176,10 +176,10 @@ class Runner:
                 client.close()
                 task.cancel()
         if not failure and not self.violations:
-            await self._rest(fleet)
+            await self._verify_replicas(fleet)
         return failure
 
-    async def _harm(self, fleet: Fleet) -> str:
+    async def _inject_faults(self, fleet: Fleet) -> str:
         nemesis = Nemesis(fleet, self.plan.nemesis, self.plan.seed, self._journal)
         self._say(f"{self.plan.seconds:g} s of {', '.join(self.plan.nemesis) or 'calm'}")
         from_s = self._journal.now_s()
@@ -188,7 +188,7 @@ class Runner:
             await asyncio.sleep(self.plan.seconds)
         finally:
             await asyncio.shield(asyncio.to_thread(nemesis.stop))
-        self._harm_s = (from_s, self._journal.now_s())
+        self._fault_window_s = (from_s, self._journal.now_s())
         return (
             "" if nemesis.failure is None else f"nemesis: {type(nemesis.failure).__name__}: {nemesis.failure}"
         )
@@ -198,7 +198,7 @@ class Runner:
         await asyncio.to_thread(fleet.heal)
         self._journal.note("healed")
         limit_s = time.monotonic() + PROGRESS_S
-        while not await asyncio.to_thread(fleet.mend):
+        while not await asyncio.to_thread(fleet.restart_down_nodes):
             if time.monotonic() > limit_s:
                 down = fleet.numbers(State.DOWN, State.STARTING)
                 self.violations.append(f"nodes {down} did not come up within {PROGRESS_S:g} s after healing")
@@ -223,9 +223,9 @@ class Runner:
             if task.done():
                 task.result()
 
-    async def _rest(self, fleet: Fleet) -> None:
+    async def _verify_replicas(self, fleet: Fleet) -> None:
         """Read everything once more, and compare replicas."""
-        fleet.notice()
+        fleet.detect_exits()
         client = self._client(fleet, FINAL_PROCESS)
         before = len(self.history.ops)
         await self.workload.read_all(client)
@@ -276,14 +276,14 @@ class Runner:
     def _count(self, what: str) -> None:
         self.counts[what] += 1
 
-    def _never_told(self, fleet: Fleet) -> list[Doubt]:
+    def _ambiguous_outcomes(self, fleet: Fleet) -> list[UnknownOutcome]:
         """Return the unknown outcomes that are the database's fault, because the gateway was alive throughout."""
         began_s = self._began_s
         return [
-            doubt
+            outcome
             for client in self._clients
-            for doubt in client.doubts
-            if fleet.undisturbed(doubt.node, began_s + doubt.from_s, began_s + doubt.to_s)
+            for outcome in client.unknown_outcomes
+            if fleet.undisturbed(outcome.node, began_s + outcome.from_s, began_s + outcome.to_s)
         ]
 
     # --- output
@@ -292,7 +292,7 @@ class Runner:
         lines = b"".join(line_of(op) + b"\n" for op in self.history.ops)
         (self.directory / "history.jsonl").write_bytes(lines)
         title = f"{self.plan.workload} under {', '.join(self.plan.nemesis) or 'calm'}"
-        picture = draw(title, self.history.ops, self._journal.happenings)
+        picture = draw(title, self.history.ops, self._journal.entries)
         (self.directory / "plot.svg").write_text(picture, "utf-8")
 
     def _report(self, failure: str) -> RoundReport:
@@ -308,11 +308,11 @@ class Runner:
             seconds=plan.seconds,
             real_time=plan.real_time,
             operations=by_f(ops),
-            faults=fault_counts(self._journal.happenings),
+            faults=fault_counts(self._journal.entries),
             violations=self.violations,
             lost_writes=lost_writes(self.workload.model, ops),
             ambiguous=self.ambiguous,
-            longest_gap_ms=longest_gap_ms(ops, *self._harm_s),
+            longest_gap_ms=longest_gap_ms(ops, *self._fault_window_s),
             skipped=plan.skipped,
             counts=dict(sorted(self.counts.items())),
             failure=failure,

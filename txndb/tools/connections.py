@@ -31,7 +31,7 @@ _ENVIRONMENT: Final = {
 }
 
 
-class Line(Protocol):
+class BenchConnection(Protocol):
     """Runs statements and only counts their rows. A failure is an `Error` of txndb's driver."""
 
     version: str
@@ -66,7 +66,7 @@ def _as_libpq_reads(url: str) -> str:
     return f"{parts.scheme}://{address}/?{urlencode(given)}"
 
 
-class OwnLine:
+class DriverConnection:
     """A `BenchConnection` through txndb's driver, which needs no other package."""
 
     def __init__(self, url: str) -> None:
