@@ -1,4 +1,4 @@
-"""What gateways ask of a range's leaseholder, and what it answers. These structs travel between nodes.
+"""The requests that gateways send to a range's leaseholder, and its responses. These structs travel between nodes.
 
 Every request names the spans and keys it means; a leaseholder whose descriptor does not contain all of them does
 nothing and answers `Moved` with the true descriptor (rule R3). Requests are idempotent, so an unanswered one is sent
@@ -30,7 +30,7 @@ OUTLIVED: Final = "it lasted longer than outcomes are kept"
 
 
 class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Who asks: the attempt, its age (kept over retries), and the gateway's incarnation."""
+    """Identifies the requester: the attempt, its age (unchanged across retries), and the gateway's incarnation."""
 
     attempt: AttemptId
     age_ts: Timestamp
@@ -52,9 +52,10 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     mode: int
     want_values: bool = True
     wait_us: int = 0
-    """Longest wait for the locks; 0: no bound."""
+    """The longest wait for the locks, or 0 for no limit."""
     patient: bool = False
-    """It waits for others that are patient too, whatever their age (READ COMMITTED). Since cluster version 3."""
+    """READ COMMITTED: wait for other such transactions, whatever their age, instead of wounding them. Since cluster
+    version 3."""
     wait_policy: int = BLOCK
 
 
@@ -72,8 +73,8 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     wait_us: int = 0
     patient: bool = False
     may_pass: bool = False
-    """Where an older transaction writes in the page, lock the rows chosen and not the span: the gateway reads it again
-    at the commit timestamp. Since cluster version 3."""
+    """If an older transaction writes in the page, lock only the matching rows and not the span. The gateway reads the
+    page again at the commit timestamp. Since cluster version 3."""
     wait_policy: int = BLOCK
 
 
@@ -94,9 +95,9 @@ class SnapshotScan(msgspec.Struct, frozen=True, array_like=True, tag=4):
     reverse: bool
     program: bytes
     beside: bytes = b""
-    """The attempt that asks while it commits: its own writes are not waited for. Since cluster version 3."""
+    """The committing attempt that sends the scan, whose own writes are not waited for. Since cluster version 3."""
     period: Period | None = None
-    """Given: versions are wanted, not rows. Since cluster version 3."""
+    """If set, the scan returns the versions in this period instead of rows. Since cluster version 3."""
 
 
 class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
@@ -122,12 +123,13 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     anchor: bytes
     candidate: Timestamp
     staged: bool = False
-    """One part of many: `Bound` fixes b when all are there, so that no reader waits before. Since cluster version 2."""
+    """This is one of many parts. `FixBound` fixes b once all are prepared, so that no reader waits earlier. Since
+    cluster version 2."""
 
 
 class Validate(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """All of `locks` still held under `token`? Then `read_ts` is raised to `at`, the final c (rule M4); 0 only asks
-    (rule K4)."""
+    """Check that all `locks` are still held under `token`, and raise `read_ts` to `at`, the final c (rule M4). With
+    `at` = 0 it only checks (rule K4)."""
 
     txn: TxnMeta
     token: bytes
@@ -153,7 +155,7 @@ class Resolve(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Recover(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The attempt's outcome; where there is none, ABORTED is recorded first (rule M7)."""
+    """Get the attempt's outcome. If there is none, ABORTED is recorded first (rule M7)."""
 
     attempt: AttemptId
     anchor: bytes
@@ -184,7 +186,7 @@ class SplitAt(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """The true descriptor of the range that holds `key`, and its size."""
+    """Get the authoritative descriptor of the range that holds `key`, and its size."""
 
     key: bytes
     measure: bool = True
@@ -217,14 +219,14 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Write at once, and for good: for keys that nobody can see yet. Answered by `Prepared`. Since cluster version 2,
-    where it takes exclusive locks."""
+    """Write immediately and permanently, to keys that no reader can see yet. Answered by `Prepared`. Since cluster
+    version 2, in which it needs exclusive locks."""
 
     txn: TxnMeta
     token: bytes
     writes: list[Write]
     at: Timestamp = Timestamp(0)
-    """Given: the versions' timestamp, and no lock is needed. Since cluster version 3."""
+    """If set, the timestamp of the versions, and no lock is needed. Since cluster version 3."""
 
 
 class Bound(msgspec.Struct, frozen=True, array_like=True, tag=19):
@@ -250,27 +252,28 @@ class DowngradeLocks(msgspec.Struct, frozen=True, array_like=True, tag=20):
 
 
 class SetBorder(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """Say whether the range that begins at `key` may be merged away. Since cluster version 3, as all that follow."""
+    """Set whether the range that begins at `key` may be merged away. This and all later requests need cluster version
+    3."""
 
     key: bytes
     loose: bool
 
 
 class Freeze(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Stop serving, to be merged into this neighbour (G14). `Moved`: not now."""
+    """Stop serving, in order to be merged into this neighbour (G14). The response `Moved` means "not now"."""
 
     left: RangeDescriptor
 
 
 class Merge(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """End the generation that a freeze names: by taking the frozen range in, or without `right` by refusing to."""
+    """End the generation that a freeze names: by merging the frozen range or, without `right`, by refusing to."""
 
     left: RangeDescriptor
     right: RangeDescriptor | None
 
 
 class Close(msgspec.Struct, frozen=True, array_like=True, tag=24):
-    """Somebody reads the past of the range that holds `key`: close timestamps for a while (G15)."""
+    """Close timestamps for a while, because the range that holds `key` has historical reads (G15)."""
 
     key: bytes
 
@@ -307,7 +310,7 @@ Request = (
 
 
 class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """To `Get` and `SnapshotGet`: values in the order of the keys, and the newest version seen (rule T5)."""
+    """Answers `Get` and `SnapshotGet`: the values in the order of the keys, and the newest version seen (rule T5)."""
 
     token: bytes
     values: list[bytes | None]
@@ -317,30 +320,31 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """To `Scan` and `SnapshotScan`: a page. `resume`: where the next one starts (ends, in reverse), b"" = no more."""
+    """Answers `Scan` and `SnapshotScan` with a page. `resume` is where the next page starts (or ends, in reverse), and
+    b"" after the last."""
 
     token: bytes
     rows: list[tuple[bytes, bytes]]
     newest: Timestamp
     resume: bytes
     passed: bool = False
-    """Only the rows are locked (`Scan.may_pass`)."""
+    """Only the rows are locked, not the span (`Scan.allow_optimistic`)."""
     versions: bytes = b""
-    """Of a scan with a period: a list of `Version` as msgpack. `newest` is then the next page's `first_at`."""
+    """For a scan with a period: a list of `Version` as msgpack. `newest` is then the next page's `first_at`."""
 
 
 class Ok(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Done."""
+    """The request succeeded."""
 
 
 class Prepared(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """To `Prepare`: the bound b."""
+    """Answers `Prepare` with the bound b."""
 
     bound: Timestamp
 
 
 class Outcome(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """To `OnePhase`, `Decide` and `Recover`: what is recorded. `start`/`end`: where a decision resolved at once."""
+    """Answers `OnePhase`, `Decide` and `Recover` with the recorded outcome. A decision has resolved [start, end)."""
 
     status: int
     at: Timestamp
@@ -350,7 +354,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Resolved(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """To `Resolve`: the interval it was applied to (rule R3)."""
+    """Answers `Resolve` with the interval that it was applied to (rule R3)."""
 
     start: bytes
     end: bytes
@@ -378,7 +382,7 @@ class NotLeaseholder(msgspec.Struct, frozen=True, array_like=True, tag=9):
     leader: ReplicaId
     unknown: bool = False
     descriptor: RangeDescriptor | None = None
-    """As the answering replica knows it: the asker may know older replicas only."""
+    """The descriptor as the answering replica knows it: the sender may know only older replicas."""
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=10):
@@ -392,7 +396,7 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag=10):
 ANSWER_TOO_LARGE = Refused(
     "54000", f"an answer of more than {ANSWER_BYTES_MAX} bytes is not given at once", "answer too large"
 )
-"""Stands for an answer that no frame holds: the request may be asked in parts. Its detail tells it from others."""
+"""Replaces a response that does not fit in a frame, so that the request can be split. Its detail identifies it."""
 
 TOO_OLD = Refused("72000", "snapshot too old: the versions it needs may be collected already")
 
@@ -401,7 +405,7 @@ CLOCKS_APART = Refused(
     f"the node's clock is more than {FUTURE_US_MAX // 1_000_000} s ahead of that of a range's leaseholder",
     "One of the two is wrong.",
 )
-"""To a snapshot of the far future (rule T2). No client asks for one: gateways refuse what is ahead of their clock."""
+"""Answers a snapshot read of the far future (rule T2). Clients cannot cause it: gateways refuse future timestamps."""
 
 
 class Waiting(msgspec.Struct, frozen=True, array_like=True, tag=11):
@@ -409,17 +413,17 @@ class Waiting(msgspec.Struct, frozen=True, array_like=True, tag=11):
 
 
 class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """To `Describe`: the descriptor, the leaseholder's replica and a rough size."""
+    """Answers `Describe` with the descriptor, the leaseholder's replica and a rough size."""
 
     descriptor: RangeDescriptor
     leaseholder: ReplicaId
     bytes: int
     load: int = 0
-    """Requests a second, lately."""
+    """Recent requests per second."""
 
 
 class Bounded(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """To `Bound`: b, and the interval that it holds for (rule R3)."""
+    """Answers `FixBound` with b, and the interval for which it holds (rule R3)."""
 
     bound: Timestamp
     start: bytes

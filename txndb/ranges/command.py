@@ -1,4 +1,4 @@
-"""The replicated commands of a range, as they stand in its Raft log.
+"""The replicated commands of a range, as they are stored in its Raft log.
 
 Rule C1: every command carries its term and the descriptor generation it was checked under; apply rejects, on every
 replica alike, a command of another term or generation. `txndb.ranges.state` applies them.
@@ -64,11 +64,12 @@ class ResolveCommand(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=Fal
     attempt: AttemptId
     at: Timestamp
     key: bytes = b""
-    """The part that has it, where a reader waits for one; else the lowest. Since cluster version 2."""
+    """Resolve the part that holds this key, for which a reader waits. By default, the lowest. Since cluster version
+    2."""
 
 
 class ForgetCommand(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """Every participant resolved: the outcome keeps its verdict only (rule M5)."""
+    """Drop the participants from the outcome record, because all have resolved (rule M5)."""
 
     term: int
     generation: int
@@ -103,7 +104,7 @@ class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
 class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
     """Raise `outcome_gc_ts` and drop settled outcomes of older attempts anchored in [start, end) (rule M6).
 
-    One entry looks at `records_max` records at most, whatever their anchors; the next one goes on behind the record of
+    One entry looks at `records_max` records at most, whatever their anchors; the next one continues after the record of
     the attempt `after` at the anchor `start`.
     """
 
@@ -117,17 +118,17 @@ class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=F
 
 
 class IngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """Versions of keys that nobody can see yet. Since cluster version 2."""
+    """Write versions of keys that no reader can see yet. Since cluster version 2."""
 
     term: int
     generation: int
     at: Timestamp
     writes: list[Write]
     versions: list[Op] = []
-    """More of them, as the engine takes them: made once for all replicas. Since cluster version 3."""
+    """More versions, already encoded as engine operations for all replicas. Since cluster version 3."""
     lowest: bytes = b""
     highest: bytes = b""
-    """The first and the last key of these."""
+    """`lowest` and `highest` are the first and the last key in `versions`."""
 
 
 class BoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
@@ -141,7 +142,7 @@ class BoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=Fals
 
 class FreezeCommand(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
     """Serve and apply nothing until this generation of the left neighbour has merged the range, or is over (G14).
-    Since cluster version 3, as all that follow."""
+    This and all later commands need cluster version 3."""
 
     term: int
     generation: int
@@ -150,14 +151,14 @@ class FreezeCommand(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=Fal
 
 
 class ThawCommand(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
-    """The left neighbour has gone on without this range."""
+    """End the freeze, because the left neighbour has advanced without merging this range."""
 
     term: int
     generation: int
 
 
 class MergeCommand(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
-    """Take in the right neighbour, which is frozen with this descriptor on every node that holds it (R2)."""
+    """Merge the right neighbour, which is frozen with this descriptor on every node that holds it (R2)."""
 
     term: int
     generation: int
@@ -165,7 +166,7 @@ class MergeCommand(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=Fals
 
 
 class BorderCommand(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
-    """Begin the next generation, with a start that is loose or not."""
+    """Start the next generation, and set whether the range may be merged into its left neighbour."""
 
     term: int
     generation: int
@@ -173,7 +174,7 @@ class BorderCommand(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=Fal
 
 
 class CloseCommand(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """No later entry writes at or below `at`, but to resolve what is prepared (G15)."""
+    """Close timestamp `at`: no later entry writes at or below it, except to resolve prepared writes (G15)."""
 
     term: int
     generation: int
@@ -181,7 +182,7 @@ class CloseCommand(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=Fals
 
 
 class ChecksumCommand(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
-    """Every replica sums its state up as it is at this entry."""
+    """Make every replica compute the checksum of its state as of this entry."""
 
     term: int
     generation: int
@@ -214,5 +215,5 @@ encode_command = _encoder.encode
 
 
 def decode_command(data: bytes) -> Command:
-    """The command in a Raft entry; raises `msgspec.DecodeError` for bytes that are none."""
+    """Decode the command in a Raft entry. Raises `msgspec.DecodeError` if it is malformed."""
     return _decoder.decode(data)

@@ -1,14 +1,14 @@
-"""Spans in which every row is deleted: known from a scan that walked them, so that the next one need not.
+"""A cache of spans in which every row is deleted, so that scans can skip the tombstones.
 
-Versions are kept for hours, and a queue's head lies behind all rows that were ever taken from it. A scan that has
-walked over deleted rows notes where they began and ended; whoever scans from there on at the present passes them at
-once. What is written into such a span takes its key out again.
+Versions are retained for hours, so the head of a queue table lies behind all rows that were ever taken from it. A scan
+that has stepped over deleted rows records where they began and ended, and later scans of current data skip the span. A
+write into such a span removes its key from the span.
 
 Invariants:
 1. In a span no key has a visible row at its `newest`, the highest timestamp of its versions, nor at any later one.
 2. Spans ascend, and do not overlap.
 
-In memory only, beside the state of one replica; the past is read as ever.
+The cache is in memory only, per replica. Historical reads do not use it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class DeadSpan(msgspec.Struct):
 
 
 class DeadSpans:
-    """Those of one range."""
+    """The dead spans of one range."""
 
     def __init__(self) -> None:
         self.spans: list[DeadSpan] = []
@@ -43,7 +43,7 @@ class DeadSpans:
         return bisect_right(self.spans, key, key=lambda span: span.start)
 
     def at(self, key: bytes, timestamp: int) -> DeadSpan | None:
-        """The span that a scan from `key` on, as of this timestamp, may pass."""
+        """Return the span that a scan from `key`, as of this timestamp, may skip."""
         place = self._before(key)
         if not place:
             return None
@@ -51,7 +51,7 @@ class DeadSpans:
         return span if key < span.end and timestamp >= span.newest else None
 
     def add(self, start: bytes, end: bytes, newest: Timestamp, saves: int) -> None:
-        """A scan found nothing in [start, end). Beyond `SPANS_MAX` the one that saves least is forgotten."""
+        """Record that a scan found no row in [start, end). Beyond `SPANS_MAX`, the span that saves least is evicted."""
         first = self._before(start)
         if first and self.spans[first - 1].end >= start:
             first -= 1
@@ -66,7 +66,7 @@ class DeadSpans:
             self.spans.remove(min(self.spans, key=lambda span: span.saves))
 
     def on_writes(self, lowest: bytes, highest: bytes) -> None:
-        """Versions of many keys were written, all of them between these two."""
+        """Invalidate all keys from `lowest` to `highest`, after a write of many keys between them."""
         first = self._before(lowest)
         if first and self.spans[first - 1].end > lowest:
             first -= 1
@@ -84,7 +84,7 @@ class DeadSpans:
             ]
 
     def on_write(self, key: bytes) -> None:
-        """A version of this key was written."""
+        """Invalidate a key that was written."""
         if not self.spans:
             return
         place = self._before(key) - 1

@@ -1,7 +1,7 @@
 """Range descriptors: which keys a range holds, who its replicas are, and how often that has changed.
 
-A replica's id carries its node (`make_replica_id`), so that a Raft configuration alone says where to send. The truth
-about a range is in its own replicated state; everything else that holds a descriptor holds an index of it.
+A replica's id carries its node (`make_replica_id`), so that a Raft configuration alone says where to send. The
+authoritative descriptor is in the range's own replicated state, and every other copy is only a cache.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ SEQUENCE_BITS = 20
 SEQUENCE_MAX = (1 << 32 - SEQUENCE_BITS) - 1
 """The Raft log keeps a replica's id in 32 bits."""
 FIRST_NEIGHBOUR = RangeId(-1)
-"""Stands for the range that has begun at a border ever since it was first drawn."""
+"""Stands for the range that has started at a boundary ever since that boundary was first created."""
 
 
 def make_replica_id(node: NodeId, sequence: int) -> ReplicaId:
@@ -35,22 +35,23 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
     start: bytes
     end: bytes
     replicas: tuple[ReplicaId, ...]
-    """The voters; while they change, the incoming ones."""
+    """The voters. In a joint configuration, these are the incoming ones."""
     generation: int
     next_sequence: int
     outgoing: tuple[ReplicaId, ...] = ()
-    """Since cluster version 3, as all that follows."""
+    """The outgoing voters of a joint configuration. This and all later fields exist since cluster version 3."""
     learners: tuple[ReplicaId, ...] = ()
     loose: bool = False
-    """Nobody has asked for its start to be a border: it may be merged into its left neighbour."""
+    """Whether the range may be merged into its left neighbour, because no user asked for a split at its start."""
     neighbour: RangeId = RangeId(0)
-    """The range that begins at `end`. Kept from the first merge on, after which a border may be drawn a second time."""
+    """The range that begins at `end`. It is tracked from the first merge on, after which a boundary may be
+    recreated."""
     swallowed_max: RangeId = RangeId(0)
-    """No range that began among these keys and was merged away had a higher id."""
+    """The highest id of any range that began among these keys and was merged away."""
 
     @property
     def config(self) -> Config:
-        """What Raft begins with: the configuration is stored here and nowhere else (G7)."""
+        """The configuration that Raft starts with. It is stored here and nowhere else (G7)."""
         return Config(tuple(sorted(self.replicas)), self.outgoing, self.learners)
 
     @property
@@ -70,16 +71,16 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def has_removed(self, replica: ReplicaId) -> bool:
-        """Whether a replica of this range is out for good, and not merely still to come (G5)."""
+        """Whether a replica of this range was permanently removed, as opposed to not added yet (G5)."""
         return replica >> SEQUENCE_BITS < self.next_sequence and replica not in self.config.members
 
     def has_swallowed(self, other: RangeDescriptor) -> bool:
-        """Whether another range was merged away: one that lives keeps its start."""
+        """Whether `other` was merged into this range. A range that still exists keeps its start key."""
         newer = self.generation > other.generation
         return newer and self.range_id != other.range_id and self.contains(other.start)
 
     def precedes(self, right: RangeDescriptor) -> bool:
-        """Whether that very range begins where this one ends."""
+        """Whether exactly the range `right` begins where this one ends."""
         return self.end == right.start and self.neighbour in (0, FIRST_NEIGHBOUR, right.range_id)
 
     def may_merge(self, right: RangeDescriptor) -> bool:
@@ -88,7 +89,7 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         return at_rest and self.precedes(right) and sorted(self.nodes()) == sorted(right.nodes())
 
     def overlaps(self, other: RangeDescriptor) -> bool:
-        """Whether they have a key in common."""
+        """Whether the two ranges have a key in common."""
         return self.start < other.end and other.start < self.end
 
     def contains(self, key: bytes) -> bool:
@@ -104,7 +105,8 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         return tuple(node_of(r) for r in self.replicas)
 
     def sure_nodes(self) -> list[NodeId]:
-        """For people: a change shows when it is over, for only then can a node of before be spared."""
+        """Return the nodes to show to operators. A change shows only when it is complete and the old node is not
+        needed."""
         return [node_of(voter) for voter in self.outgoing or self.replicas]
 
     def replica_on(self, node: NodeId) -> ReplicaId | None:

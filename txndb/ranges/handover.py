@@ -1,10 +1,10 @@
-"""What a leader hands over with its lease: `read_ts` and the lock table, as bytes in TimeoutNow (rule L4).
+"""The state that a leader transfers with its lease: `read_ts` and the lock table, as bytes in TimeoutNow (rule L4).
 
 Without it every transfer would kill the transactions that hold locks in the range and push every timestamp above
 `latest + 2E`. It is made in the step that gives the lease up, after which that leader answers nothing more in its term,
 so it is exactly what the next term may begin with, and only that one.
 
-A peer's bytes: what does not decode, or was made for other borders, counts as no hand-over. One that would be
+A payload that does not decode, or was made for other range boundaries, is ignored. One that would be
 too large is not sent: locks may always be lost (K1).
 """
 
@@ -28,7 +28,7 @@ Mode = Annotated[int, msgspec.Meta(ge=SHARED, le=EXCLUSIVE)]
 
 
 class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
-    """A `LockEntry`."""
+    """The wire form of a `LockEntry`."""
 
     txn: TxnMeta
     token: bytes
@@ -41,7 +41,7 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HandedTable(msgspec.Struct, frozen=True, array_like=True):
-    """A `Handover`, and the descriptor's generation it was made under."""
+    """The wire form of a `Handover`, with the descriptor generation under which it was made."""
 
     generation: int
     read_ts: Timestamp
@@ -54,7 +54,7 @@ _decode = msgspec.msgpack.Decoder(HandedTable).decode
 
 
 def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry], end: bytes = b"") -> bytes:
-    """The bytes for TimeoutNow; b"" if they would be too many."""
+    """Encode the payload of TimeoutNow. Returns b"" if it would be too large."""
     if sum(len(e.points) + len(e.spans) for e in entries) > HANDOVER_LOCKS_MAX:
         return b""
     handed = [
@@ -75,7 +75,7 @@ def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry
 
 
 def decode_handover(payload: bytes, term: int) -> Handover | None:
-    """Inverse of `encode_handover`, for a leader of `term`; None for bytes that are none."""
+    """Decode the payload of TimeoutNow for a leader of `term`. Returns None if it is malformed."""
     try:
         table = _decode(payload)
         entries = [_entry(handed) for handed in table.entries]

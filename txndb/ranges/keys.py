@@ -1,4 +1,4 @@
-"""Where a range's own records stand in the engine (the map of the key space is `txndb.encoding.keys`)."""
+"""The engine keys of a range's own records (the map of the key space is `txndb.encoding.keys`)."""
 
 from __future__ import annotations
 
@@ -18,42 +18,42 @@ __all__ = ["prefix_end"]
 
 
 def settings_key(range_id: RangeId) -> bytes:
-    """The cold part of the range's state."""
+    """The key of the rarely changing part of the range's state."""
     return range_key(range_id, b"s")
 
 
 def applied_key(range_id: RangeId) -> bytes:
-    """The hot part of the range's state."""
+    """The key of the part of the range's state that every batch changes."""
     return range_key(range_id, b"a")
 
 
 def replica_key(range_id: RangeId) -> bytes:
-    """This store's replica id (8 bytes); not part of a snapshot."""
+    """The key of this store's replica id (8 bytes), which is not part of a snapshot."""
     return range_key(range_id, b"r")
 
 
 def absence_key(range_id: RangeId) -> bytes:
-    """Why this store has no state of a replica that its Raft log knows (`state.UninitializedMarker`)."""
+    """The key that says why this store has no state for a replica in its Raft log (`state.UninitializedMarker`)."""
     return range_key(range_id, b"x")
 
 
 def state_keys(range_id: RangeId) -> tuple[bytes, ...]:
-    """What makes a replica of the spans that hold its records."""
+    """The keys that an initialized replica has in addition to the spans of its records."""
     return settings_key(range_id), applied_key(range_id), replica_key(range_id)
 
 
 def prepare_prefix(range_id: RangeId) -> bytes:
-    """All prepare records of a range."""
+    """The prefix of all prepare records of a range."""
     return range_key(range_id, b"p")
 
 
 def prepare_key(range_id: RangeId, attempt: AttemptId, part: int) -> bytes:
-    """One part of a prepare record."""
+    """The key of one part of a prepare record."""
     return range_key(range_id, b"p" + attempt + part.to_bytes(4, "big"))
 
 
 BOUND_PART = 0xFFFFFFFF
-"""In place of a part's number: the record, without writes, of the bound that was fixed after all parts."""
+"""The part number of the record, without writes, that holds the bound that was fixed after all parts."""
 
 
 def decode_prepare_part(key: bytes) -> int:
@@ -62,22 +62,22 @@ def decode_prepare_part(key: bytes) -> int:
 
 
 def decision_prefix(range_id: RangeId) -> bytes:
-    """All records of decisions that participants have yet to resolve."""
+    """The prefix of the records of decisions that participants have yet to resolve."""
     return range_key(range_id, b"d")
 
 
 def decision_key(range_id: RangeId, attempt: AttemptId) -> bytes:
-    """One record of an unfinished decision."""
+    """The key of the record of an unfinished decision."""
     return range_key(range_id, b"d" + attempt)
 
 
 def outcome_key(anchor: bytes, attempt: AttemptId) -> bytes:
-    """An outcome record; it follows its anchor key (rule R1)."""
+    """The key of an outcome record, which moves with its anchor key (rule R1)."""
     return anchored_key(anchor, attempt)
 
 
 def outcome_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """All outcome records anchored in [start, end)."""
+    """The span of all outcome records anchored in [start, end)."""
     return anchored_span(start, end)
 
 
@@ -92,7 +92,7 @@ def same_node(a: ReplicaId, b: ReplicaId) -> bool:
 
 
 def replicated_spans(descriptor: RangeDescriptor) -> list[tuple[bytes, bytes]]:
-    """The engine spans that hold a range's replicated records, beside its settings and applied state."""
+    """The engine spans that hold a range's replicated records, apart from its settings and applied state."""
     prepares, decisions = prepare_prefix(descriptor.range_id), decision_prefix(descriptor.range_id)
     return [
         (prepares, prefix_end(prepares)),

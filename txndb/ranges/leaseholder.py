@@ -1,11 +1,11 @@
 """The leaseholder's side of a range: what a leader with a valid lease answers, for one term.
 
 A pure step machine: requests, applied effects and the passing of time in; proposals and an outbox (`ranges.outputs`)
-out. It keeps the rules L1, L2, C2, C3, K1–K5, M1–M7, S1, R1–R4, T2–T6, G14 and G15 of the protocol, each named where it
-is.
+out. It implements the rules L1, L2, C2, C3, K1–K5, M1–M7, S1, R1–R4, T2–T6, G14 and G15 of the protocol, each named
+where it applies.
 
-The idea: a request is either answered at once, or parked with the reason it waits for (`ranges.waits`), and dispatched
-again *from its beginning* when the reason is gone; so every check is made anew after every wait, and there is one path
+A request is either answered at once, or parked with the reason it waits for (`ranges.waits`), and dispatched
+again *from its beginning* when the reason is gone; so every check is repeated after every wait, and there is one path
 to reason about. Whatever is proposed is remembered by log index until it has applied; until then its transaction counts
 as prepared.
 
@@ -79,36 +79,36 @@ NEWEST: Final = Timestamp((1 << 63) - 1)
 LEASE_POLL_US: Final = 50_000
 REDISPATCH_US_MAX: Final = 20_000
 PARTS_DIVIDED_MAX: Final = 8
-"""Parts of one transaction that a split divides, in one step; of a larger one it waits for the end."""
+"""The most parts of one transaction that a split divides in one step. For a larger one, it waits until it ends."""
 ASK_AFTER_US: Final = 1_000_000
-"""A gateway that was heard about so recently is not asked."""
+"""A gateway that confirmed an attempt this recently is not asked again."""
 LONG_US: Final = 3_000_000
 CLOSING_US: Final = 30_000_000
-"""Timestamps are closed for so long after somebody has read the past, whether anything is written or not."""
+"""Timestamps are closed for this long after a historical read, even if nothing is written."""
 _BORDER: Final = AttemptId(b"border")
-"""In place of an attempt, for proposals that concern the range itself."""
+"""The attempt id of proposals that concern the range itself."""
 
 Writing = OnePhaseCommand | PrepareCommand
 
 
 class Leadership(Protocol):
-    """What a leaseholder asks of its range's Raft group, and is told at once."""
+    """The synchronous calls that a leaseholder makes to its range's Raft group."""
 
     def propose(self, command: Command) -> int:
-        """Append to the log; the entry's index. Raises a `TxndbError` if this is no leader (any more)."""
+        """Append to the log and return the entry's index. Raises a `TxndbError` if this replica is not the leader."""
 
     def lease_valid(self) -> bool:
         """Whether the leader lease holds, by a fresh clock (L2)."""
 
     def clock_trusted(self) -> bool:
-        """Whether the clock is known to be within its error; without, nothing is served (T1)."""
+        """Whether the clock is known to be within its error bound. Nothing is served otherwise (T1)."""
 
     def leader_hint(self) -> ReplicaId:
         """The leader as far as known, 0 if unknown or this replica."""
 
 
 class Proposal:
-    """What was proposed at one log index, and who waits for it."""
+    """The command proposed at one log index, and the requests that wait for it."""
 
     __slots__ = ("attempt", "command", "entry", "handles")
 
@@ -120,7 +120,7 @@ class Proposal:
 
 
 def _answers(command: Command, kind: type[Writing], request: api.OnePhase | api.Prepare) -> bool:
-    """Whether what is in flight does all that is asked; a part cut elsewhere does not (C2)."""
+    """Whether the command in flight covers the whole request. A part that was cut differently does not (C2)."""
     return isinstance(command, kind) and {k for k, _ in request.writes} <= {k for k, _ in command.writes}
 
 
@@ -142,16 +142,16 @@ class Leaseholder:
         self.term = term
         self.locks = LockTable(state.range_id, term)
         self.read_ts = Timestamp(0)
-        """The highest timestamp at which anybody may have read here."""
+        """The highest timestamp at which any read may have been served here."""
         self.serving = False
         self.frozen = False
         """Leadership is being handed over: nothing is served any more in this term (L4)."""
         self.meter = Meter(clock.source.monotonic_us())
         self.writes_from_us = 0
-        """New writes wait until then: a snapshot under way must not be outrun (G8), nor the engine's compactions."""
+        """New writes wait until this time, so that they outrun neither a snapshot (G8) nor the engine's compactions."""
         self._closing_until_us = 0
         self._merging: Proposal | None = None
-        """A freeze or a merge that has not applied yet: nobody is served meanwhile."""
+        """A freeze or a merge that has not applied yet. No request is served meanwhile."""
         self._leadership = leadership
         self._out = out
         self._reader = Reader(state, clock, compile_program, shelf if shelf is not None else Shelf())
@@ -216,7 +216,7 @@ class Leaseholder:
             self._out.append(WakeIn(wait_us))
             return False
         if handover is not None and not handover.fits(self.state.descriptor):
-            handover = None  # a split or merge applied in between: the locks are of other borders
+            handover = None  # a split or merge applied in between, so the locks are for other boundaries
         self._adopt_records({e.attempt for e in handover.entries} if handover is not None else set())
         if handover is not None:
             self.read_ts = handover.read_ts
@@ -237,11 +237,11 @@ class Leaseholder:
         return self.clock.wait_us_until_past(self.state.max_applied_ts)
 
     def _highest_read(self) -> Timestamp:
-        """No earlier leader can have let anybody read above this (L1)."""
+        """Return a timestamp above which no earlier leader can have served a read (L1)."""
         return Timestamp(self.clock.latest() + (2 * self.clock.error_bound_us << 12))
 
     def _adopt_records(self, handed: set[AttemptId]) -> None:
-        """Lock again what prepared transactions write, but for those whose locks were handed over (L1)."""
+        """Lock the writes of prepared transactions again, except for those whose locks were handed over (L1)."""
         records = sorted(self.state.prepares.values(), key=lambda record: len(record.parts))
         for number, record in enumerate(records, 1):
             if record.txn.attempt in handed:
@@ -255,9 +255,9 @@ class Leaseholder:
             self.locks.adopt_prepared(record.txn, record.bound, keys, is_awaited)
 
     def _adopt_handed(self, entry: LockEntry) -> None:
-        """Under the same token (R1, L4). What the log has brought about meanwhile stands: a record makes an entry
-        prepared, by the record's bound; without one, what was proposed or prepared has an outcome or died with its
-        proposal."""
+        """Adopt a transferred entry under the same token (R1, L4). The log takes precedence: a prepare record makes the
+        entry prepared, with the record's bound. Without one, a proposed or prepared entry has an outcome or died with
+        its proposal."""
         record = self.state.prepares.get(entry.attempt)
         if record is not None:
             entry.state, entry.bound = EntryState.PREPARED, record.bound
@@ -269,8 +269,8 @@ class Leaseholder:
             self._after_commit_wait(entry.bound, entry, [], api.Ok())
 
     def freeze(self) -> bytes:
-        """What the next term's leader begins with, made in the step that gives up the lease (L4). Nothing more is
-        answered in this term."""
+        """Return the handover for the next term's leader, in the step that gives up the lease (L4). Nothing more is
+        served in this term."""
         if not self.serving or self.frozen:
             return b""
         self.frozen = True
@@ -278,7 +278,7 @@ class Leaseholder:
         return encode_handover(here.generation, self.read_ts, list(self.locks.entries.values()), here.end)
 
     def stop(self) -> None:
-        """The term is over: everyone is answered (L4); what was proposed may yet commit."""
+        """End the term, and answer every waiting request (L4). Proposed commands may still commit."""
         self.serving = False
         no, unknown = self._not_leading(), self._not_leading(unknown=True)
         self._answer_all(self._waits.everyone(), no)
@@ -291,22 +291,24 @@ class Leaseholder:
         self._commit_waits, self._proposals, self._by_attempt = [], {}, {}
 
     def _not_leading(self, *, unknown: bool = False) -> api.NotLeaseholder:
-        """`unknown`: what was asked for may have been proposed, and may yet happen."""
+        """Make a redirect. `unknown` means that the request may have been proposed, and may still take effect."""
         return api.NotLeaseholder(self.state.range_id, self._leadership.leader_hint(), unknown)
 
     # -- requests ------------------------------------------------------------------------------------------
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
-        """Answer a request now, or park it and return None; then `Host.answer` follows."""
+        """Answer a request now, or park it and return None. An `Answer` output then follows."""
         if self.frozen or self._merging is not None or self.state.freeze is not None:
             return self._not_leading()
-        if not self.serving or not self._leadership.clock_trusted():  # too early, or too unsure (L1, T1)
+        if (
+            not self.serving or not self._leadership.clock_trusted()
+        ):  # too early, or an untrusted clock (L1, T1)
             self._until_lease(handle, request)
             return None
         try:
             response = self._handlers[type(request)](request, handle)
         except UnavailableError:
-            # No leader any more, or one that hands over (L4): certainly nothing was proposed, so ask again.
+            # This replica no longer leads, or is transferring (L4). Nothing was proposed, so the sender retries.
             response = self._not_leading()
         except TxndbError as error:
             response = api.Refused(error.code, error.message, error.detail)
@@ -315,25 +317,27 @@ class Leaseholder:
         if response is None:
             return None
         if not self._may_answer():
-            # The lease may come back by an acknowledgement under way; if not, the leader steps down and everyone parked
-            # is answered.
+            # An acknowledgement in flight may renew the lease. If not, the leader steps down and answers all parked
+            # requests.
             self._until_lease(handle, request)
             return None
         return response
 
     def _may_answer(self) -> bool:
-        """Whether the lease still holds, looked at after the last effect of a request: a process may have been stopped
-        between that and its beginning (L2)."""
+        """Whether the lease still holds. This is checked after the last effect of a request, because the process may
+        have been suspended since the request began (L2)."""
         return self._leadership.lease_valid()
 
     # -- liveness of gateways ------------------------------------------------------------------------------
 
     def gateways_to_ask(self, now_us: int, *, late: bool) -> tuple[list[LockEntry], list[AttemptId]]:
-        """Entries whose gateway has to be asked whether they live, and attempts whose gateway has owed an answer
-        for too long (K5). Called about once a second; `late`: not lately, and a node that did not run has heard nobody.
+        """Return the entries whose gateways must be asked whether they are alive, and the attempts whose gateways have
+        not answered for too long (K5).
 
-        What is proposed ends by itself, so nobody is asked about it: a large commit is hundreds of prepares in a row,
-        and proposed nearly always when this is called."""
+        Called about once a second. `late` means that this call was delayed: a suspended node could not hear answers.
+        Proposed entries end by themselves and are skipped: a large commit is hundreds of prepares in a row, so it is
+        nearly always proposed when this is called.
+        """
         ask: list[LockEntry] = []
         silent: list[AttemptId] = []
         for entry in self.locks.entries.values():
@@ -348,14 +352,14 @@ class Leaseholder:
         return ask, silent
 
     def on_alive(self, attempt: AttemptId, now_us: int) -> None:
-        """Its gateway says that this attempt lives."""
+        """Record that the gateway has confirmed this attempt."""
         entry = self.locks.entries.get(attempt)
         if entry is not None:
             entry.asked_us, entry.heard_us = 0, now_us
 
     def drop_dead(self, attempt: AttemptId) -> Prepared | None:
-        """The gateway has forgotten this attempt, or is dead (K5): an unproposed entry goes, a prepared one's record is
-        returned for recovery (M7)."""
+        """Drop an attempt whose gateway has forgotten it or is dead (K5). An unproposed entry is removed, and the
+        record of a prepared one is returned for recovery (M7)."""
         entry = self.locks.entries.get(attempt)
         if entry is not None and entry.state is EntryState.ACTIVE:
             self._end_entry(entry)
@@ -365,7 +369,7 @@ class Leaseholder:
         return self.state.prepares.get(attempt)
 
     def is_at_long_work(self) -> bool:
-        """Whether a transaction would lose much with its locks: what can wait should not risk them."""
+        """Whether a transaction would lose much work with its locks. Operations that can wait should not risk them."""
         before = self.clock.earliest() - make_timestamp(LONG_US)
         entries = self.locks.entries.values()
         return any(len(one.points) > GET_KEYS_MAX or (one.spans and one.age[0] < before) for one in entries)
@@ -384,7 +388,7 @@ class Leaseholder:
     # -- time and the lease --------------------------------------------------------------------------------
 
     def on_lease(self) -> None:
-        """The lease was renewed: those parked without one are dispatched again."""
+        """Dispatch the requests that waited for the lease again, if it was renewed."""
         if self._waits.at_lease and self.serving and self._leadership.lease_valid():
             self._redispatch(self._waits.take_for_lease())
 
@@ -393,7 +397,7 @@ class Leaseholder:
         if not self.serving:
             if (
                 self._waits.is_bounded
-            ):  # a new leader may wait for a clock for long: who waits for it is told in time
+            ):  # a new leader may wait long for its clock, and its requests must still time out
                 self._end_overdue()
             return
         if self._commit_waits:
@@ -410,26 +414,26 @@ class Leaseholder:
             self._out.append(WakeIn(LEASE_POLL_US))
         if self._waits.is_bounded:
             self._end_overdue()
-        # A clock that runs slower than the loop's has not arrived yet: what is left is waited for anew.
+        # A clock that runs slower than the loop's may not have arrived yet, so wait again for the remainder.
         if self._commit_waits:
             self._out.append(WakeIn(min(self.clock.wait_us_until_past(w[0]) for w in self._commit_waits)))
         self._waits.wake_for_delays()
 
     def _until_lease(self, handle: Handle, request: api.Request) -> None:
-        """Park a request until this leaseholder may answer; looked at again even if nothing else happens here."""
+        """Park a request until this leaseholder may answer, and poll for that even if nothing else happens."""
         self._waits.for_lease(handle, request)
         if self.serving:
             self._out.append(WakeIn(LEASE_POLL_US))
 
     def _end_overdue(self) -> None:
-        """Answer whoever waited for too long; ask to be called for the next one."""
+        """Fail the requests that have waited too long, and set a timer for the next timeout."""
         now_us = self.clock.source.monotonic_us()
         if self._waits.is_overdue(now_us):
             overdue, next_us = self.locks.end_overdue(now_us)
             late = self._waits.take_overdue(now_us, next_us)
             for waiter in overdue:
                 self._answer(waiter.handle[0], self._lock_timeout(waiter))
-            # Whatever it was may have been proposed by an earlier sending: only the gateway knows what that means.
+            # An earlier copy of the request may have been proposed. Only the gateway knows what that means.
             self._answer_all(late, self._not_leading(unknown=True))
             self._drain_locks()
         self._waits.wake_for_bounds(now_us)
@@ -449,7 +453,7 @@ class Leaseholder:
         self._out.append(Answer(handle, response))
 
     def reasons(self) -> dict[Handle, str]:
-        """What each request that is not answered yet waits for, in words."""
+        """Describe what each unanswered request waits for."""
         return {
             **self._waits.reasons(),
             **{waiter.handle[0]: "lock wait" for waiter in self.locks.waiters()},
@@ -462,8 +466,8 @@ class Leaseholder:
             self._out.append(Answer(handle, response))
 
     def _redispatch(self, parked: list[Parked]) -> None:
-        """Look at parked requests again, for as long as a step may last: hundreds of scans may have waited for the same
-        commit, each of them a page. The others follow in a step of their own."""
+        """Dispatch parked requests again, for as long as a step may last: hundreds of scans, each of a page, may have
+        waited for the same commit. The rest follow in a later step."""
         monotonic_us = self.clock.source.monotonic_us
         over_us = monotonic_us() + REDISPATCH_US_MAX if len(parked) > 1 else 0
         for count, (handle, request) in enumerate(parked, 1):
@@ -488,7 +492,7 @@ class Leaseholder:
             self._redispatch([waiter.handle for waiter in granted])
 
     def _wounded(self, attempt: bytes, reason: str, key: bytes) -> api.Wounded:
-        """Why an attempt lost: to whom and over what if that is known, else `reason`."""
+        """Say why an attempt lost its locks: to which attempt and over which key if that is known, else `reason`."""
         cause = self.locks.causes.get(attempt)
         if cause is not None:
             return api.Wounded("an older transaction needed its locks", *cause)
@@ -503,7 +507,7 @@ class Leaseholder:
         self._wake_finished(entry.attempt)
 
     def _wake_finished(self, attempt: AttemptId) -> None:
-        """An attempt has ended here: whoever waited for that goes on."""
+        """Dispatch the requests that waited for this attempt to end."""
         if self._waits.at_end:
             self._redispatch(self._waits.take_for_end_of(attempt))
 
@@ -526,14 +530,14 @@ class Leaseholder:
     # -- where this range ends -----------------------------------------------------------------------------
 
     def _cut(self) -> bytes | None:
-        """Where a split that is under way will cut the range: what lies right of it is not ours to promise (R1)."""
+        """Return the key of a split in progress. This range must promise nothing to the right of it (R1)."""
         if self._split is None:
             return None
         assert isinstance(self._split.command, SplitCommand)
         return self._split.command.cut
 
     def _moved(self, keys: list[bytes]) -> api.Moved | None:
-        """Everything named must be inside (R3), and left of a cut that is being made (R1)."""
+        """Return `Moved` unless all keys are inside the range (R3) and left of a split in progress (R1)."""
         if not keys:
             return None
         descriptor = self.state.descriptor
@@ -551,7 +555,7 @@ class Leaseholder:
         return api.Moved([]) if cut is not None and end > cut else None
 
     def _moved_locks(self, locks: list[api.Span]) -> api.Moved | None:
-        """The same for spans among points."""
+        """Like `_moved`, for the spans among `locks`."""
         for start, end in locks:
             if end is not None:
                 moved = self._moved_span(start, end)
@@ -579,7 +583,7 @@ class Leaseholder:
                 items = self.locks.in_one(entry, request.keys) or items
         if not self._acquire(entry, items, handle, request):
             return None
-        if not request.want_values:  # to be written: its bound here will be above all versions here (M3, T4)
+        if not request.want_values:  # for a write: its bound will be above all versions here (M3, T4)
             return api.Values(entry.token, [], Timestamp(0))
         found = gather(request.keys, NEWEST)
         return api.ANSWER_TOO_LARGE if found is None else api.Values(entry.token, *found)
@@ -607,9 +611,7 @@ class Leaseholder:
             entry.heard_us = self.clock.source.monotonic_us()
             if entry.loosened is not None:  # its first request
                 entry.patient = patient
-        if (
-            entry.patient and not patient
-        ):  # from here on it goes by age, and may be in the way of an older one
+        if entry.patient and not patient:  # from now on age decides, and it may block an older transaction
             entry.patient = False
             self.locks.pump()
             return self.locks.find(entry.attempt, entry.token)
@@ -644,7 +646,7 @@ class Leaseholder:
             items = [(start, end, EXCLUSIVE)]
         may_wound = request.wait_policy == api.BLOCK
         passed = request.may_pass and self.locks.has_writer(entry, start, end, only_older=may_wound)
-        # Never past what is prepared: its client may have been told of its commit.
+        # Never skip a prepared write: its client may already know that it committed.
         passed = passed and all(one.part_of(start, end) is None for one in self.state.prepares.values())
         if passed:
             items = [item for item in items if item[1] is None]
@@ -654,14 +656,14 @@ class Leaseholder:
 
     @staticmethod
     def _items_of_page(start: bytes, end: bytes, page: api.Rows, mode: int) -> list[Item]:
-        """A locked scan locks the span, so that nothing appears in it, and the rows it chose in their mode (K2)."""
+        """A locked scan locks the span, so that nothing appears in it, and the matching rows in their mode (K2)."""
         items: list[Item] = [(start, end, SHARED)]
         if mode == EXCLUSIVE:
             items += [(key, None, EXCLUSIVE) for key, _ in page.rows]
         return items
 
     def _before_snapshot(self, request: Any, handle: Handle) -> api.Response | bool:
-        """T2, GC threshold, `read_ts`: True when the snapshot may look at its keys now."""
+        """Check the clock (T2) and the GC threshold, and raise `read_ts`. Returns True if the read may proceed now."""
         at = request.at
         wait_us = self.clock.wait_us_until_allowed(at)
         if wait_us > FUTURE_US_MAX:
@@ -716,21 +718,21 @@ class Leaseholder:
         return page if page.resume else msgspec.structs.replace(page, resume=free_until)
 
     def _pending(self, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
-        """Where in [start, end) a committing entry may have writes that do not show yet; None: nowhere. Of a large
-        transaction each part shows as soon as it is resolved, and its locks may cover more than it writes."""
+        """Return where in [start, end) a committing entry may have writes that are not visible yet, or None. Each part
+        of a large transaction is visible once it is resolved, and its locks may cover more than it writes."""
         prepared = self.state.prepares.get(entry.attempt)
         if prepared is None or not prepared.is_complete:
             return start
         if entry.decided and self.clock.wait_us_until_past(entry.decided):
-            return start  # nothing of it shows before commit wait is over here, too (T3)
+            return start  # nothing is visible before commit wait is over on this node too (T3)
         number = prepared.part_of(start, end)
         return None if number is None else max(start, prepared.parts[number][0][0])
 
     def _wait_for_part(
         self, entry: LockEntry, key: bytes, handle: Handle, request: api.SnapshotGet | api.SnapshotScan
     ) -> None:
-        """Park a snapshot's read. Of a large transaction that is known to have committed, the part it waits for is
-        resolved next, whatever its turn."""
+        """Park a snapshot read. If it waits for a part of a large transaction that is known to have committed, that
+        part is resolved next, out of turn."""
         attempt, decided = entry.attempt, entry.decided
         prepared = self.state.prepares.get(attempt)
         if decided and prepared is not None and prepared.is_complete:
@@ -750,7 +752,7 @@ class Leaseholder:
     # -- commits -------------------------------------------------------------------------------------------
 
     def _known_outcome(self, attempt: AttemptId, anchor: bytes, handle: Handle) -> api.Response | bool:
-        """Outcome first, then in-flight (C2). True: neither; False: parked."""
+        """Look for a recorded outcome, then for one in flight (C2). Returns True for neither, and False if parked."""
         if not self.state.descriptor.contains(anchor):
             return True
         record = self.state.outcome(attempt, anchor)
@@ -763,7 +765,7 @@ class Leaseholder:
         return not self._joins(attempt, handle)
 
     def _joins(self, attempt: AttemptId, handle: Handle) -> bool:
-        """Whether an outcome of the attempt is in flight: its answer goes to this handle too."""
+        """If an outcome of the attempt is in flight, add this request to its recipients and return True."""
         proposal = self._by_attempt.get(attempt)
         if proposal is None or not isinstance(
             proposal.command, OnePhaseCommand | DecideCommand | AbortCommand
@@ -773,7 +775,7 @@ class Leaseholder:
         return True
 
     def _bound(self, candidate: Timestamp) -> Timestamp:
-        """Above every read here and every version here, and not below the candidate (M3, T5)."""
+        """Return a bound above every read and every version here, and not below the candidate (M3, T5)."""
         return Timestamp(max(candidate, self.read_ts + 1, self.state.max_applied_ts + 1))
 
     def _waits_for(self, at: Timestamp, handle: Handle, request: api.Request) -> bool:
@@ -784,7 +786,7 @@ class Leaseholder:
         return wait_us > 0
 
     def _is_held_back(self, handle: Handle, request: api.OnePhase | api.Prepare | api.Ingest) -> bool:
-        """Park a write whose turn has not come. The cluster's own rows pass: every read needs a catalog lease."""
+        """Park a write while writes are throttled. System rows are exempt: every read needs a catalog lease."""
         if not isinstance(request, api.Ingest) and all(
             key.startswith((META, CLUSTER)) for key, _ in request.writes
         ):
@@ -797,7 +799,7 @@ class Leaseholder:
         return wait_us > 0
 
     def _covered(self, entry: LockEntry, locks: list[api.Span], writes: list[api.Write]) -> bool:
-        """The token covers every span read, and every key to be written is locked exclusively (R3, K2)."""
+        """Whether the entry covers every span read, and holds every key to be written exclusively (R3, K2)."""
         for start, end in locks:
             if not entry.covers(start, end):
                 return False
@@ -806,7 +808,8 @@ class Leaseholder:
     def _commit_checks(
         self, request: api.OnePhase | api.Prepare, candidate: Timestamp, kind: type[Writing], handle: Handle
     ) -> tuple[LockEntry, Timestamp] | api.Response | None:
-        """What 1PC and prepare share: R3, C2, K1, split in the making, bound and T2; the entry and its bound."""
+        """Run the checks that 1PC and prepare share (R3, C2, K1, pending split, T2). Returns the entry and its
+        bound."""
         keys = [key for key, _ in request.writes] + [start for start, _ in request.locks]
         moved = self._moved(keys) or self._moved_locks(request.locks)
         if moved is not None:
@@ -814,13 +817,13 @@ class Leaseholder:
         entry = self.locks.find(request.txn.attempt, request.token)
         if entry is None:
             return self._wounded(request.txn.attempt, "its locks were lost", request.anchor)
-        if entry.resolved:  # a late copy: behind a resolve it would be a write that no split sees (R4)
+        if entry.resolved:  # a late duplicate: after a resolve it would be a write that no split sees (R4)
             return api.Wounded("its outcome is being resolved")
         if entry.state is EntryState.ACTIVE and self.state.too_old(entry.attempt):
             self._end_entry(entry)  # apply would refuse it (M6)
             return api.Wounded(api.OUTLIVED)
         proposal = self._by_attempt.get(entry.attempt)
-        # Behind a resolve that is under way it would stay prepared without a lock.
+        # A part proposed after a resolve in flight would stay prepared without a lock.
         another_part = entry.state is EntryState.PREPARED and kind is PrepareCommand and proposal is None
         if entry.state is EntryState.PREPARED and request.txn.attempt in self.state.prepares:
             another_part = another_part and not self.state.prepares[request.txn.attempt].is_complete
@@ -846,12 +849,12 @@ class Leaseholder:
         known = self._known_outcome(request.txn.attempt, request.anchor, handle)
         if known is not True:
             return known or None
-        candidate = max(request.candidate, request.not_before)  # within the catalogue lease (D1)
+        candidate = max(request.candidate, request.not_before)  # within the catalog lease (D1)
         checked = self._commit_checks(request, candidate, OnePhaseCommand, handle)
         if not isinstance(checked, tuple):
             return checked
         entry, bound = checked
-        if bound > request.not_after:  # the catalogue lease does not reach the final c (D1)
+        if bound > request.not_after:  # the catalog lease does not reach the final c (D1)
             self._end_entry(entry)
             return api.Wounded("its catalogue lease ended before its commit timestamp", request.anchor)
         command = OnePhaseCommand(
@@ -871,7 +874,7 @@ class Leaseholder:
             return known or None
         moved = self._moved([key for key, _ in request.writes])
         if moved is not None:
-            return moved  # a record of before a split holds its half only (R3)
+            return moved  # a record from before a split holds only its half (R3)
         prepared = self.state.prepares.get(request.txn.attempt)
         if prepared is not None and not prepared.missing(request.writes):
             return api.Prepared(prepared.bound)
@@ -891,7 +894,7 @@ class Leaseholder:
         return None
 
     def _on_bound(self, request: api.Bound, handle: Handle) -> api.Response | None:
-        """All parts are staged: from here on readers above b wait for them (M3)."""
+        """Fix the bound once all parts are staged. From now on, readers above b wait for them (M3)."""
         attempt = request.txn.attempt
         known = self._known_outcome(attempt, request.anchor, handle)
         if known is not True:
@@ -902,7 +905,7 @@ class Leaseholder:
         descriptor = self.state.descriptor
         prepared = self.state.prepares.get(attempt)
         if prepared is None:
-            # Nothing of it lies here, between two keys of a part; or it has an outcome, and the anchor says so.
+            # This range lies between two keys of a part, or the attempt has an outcome, which the anchor reports.
             return api.Bounded(Timestamp(0), descriptor.start, descriptor.end)
         if prepared.is_complete:
             return api.Bounded(prepared.bound, descriptor.start, descriptor.end)
@@ -933,8 +936,8 @@ class Leaseholder:
         return api.Values(entry.token, [], Timestamp(0))
 
     def _on_ingest(self, request: api.Ingest, handle: Handle) -> api.Response | None:
-        """Write at once. A late copy must undo nothing that was written afterwards: with a timestamp of its own it
-        writes the same versions again; without one it needs exclusive locks, and finds them gone."""
+        """Write immediately. A late duplicate must not undo later writes: with its own timestamp it writes the same
+        versions again, and without one it needs exclusive locks, which are gone by then."""
         keys = [key for key, _ in request.writes]
         ends = [min(keys), max(keys)]
         moved = self._moved(ends)
@@ -965,10 +968,10 @@ class Leaseholder:
     ) -> None:
         """Propose the writes of an entry, which counts as prepared from here on (C3)."""
         self._propose(command, entry.attempt, entry, handle)
-        # A statement that was given up may still wait for a lock.
+        # A cancelled statement may still wait for a lock.
         self._withdraw(entry, api.Wounded("its commit has begun"))
         entry.state = EntryState.PROPOSED
-        entry.bound = entry.bound or bound  # of the first part: it is the lowest
+        entry.bound = entry.bound or bound  # the first part's bound is the lowest
         entry.writes.update(dict.fromkeys(keys))
 
     def _propose(
@@ -1087,7 +1090,7 @@ class Leaseholder:
         return api.Ok()
 
     def _on_loosen(self, request: api.DowngradeLocks, handle: Handle) -> api.Response | None:
-        """Never "moved": its number must count here. What a split took away stays locked."""
+        """Never answer `Moved`: the request's number must be recorded here. Keys that a split took stay locked."""
         entry = self.locks.find(request.txn.attempt, request.token)
         if entry is not None:
             self.locks.loosen(entry, request)
@@ -1112,7 +1115,7 @@ class Leaseholder:
         return api.Ok()
 
     def wants_closing(self) -> bool:
-        """Whether there are followers, and anything was written or somebody reads the past."""
+        """Whether the range has followers, and either new writes or historical reads."""
         state = self.state
         if self._closing_until_us and self._closing_until_us < self.clock.source.monotonic_us():
             self._closing_until_us = 0
@@ -1120,8 +1123,8 @@ class Leaseholder:
         return wanted and len(state.descriptor.replicas) > 1
 
     def close_timestamp(self) -> None:
-        """Let followers serve the past (G15). Whatever has its bound stands before this in the log, and what is closed
-        needs no commit wait any more (T3)."""
+        """Let followers serve historical reads (G15). Every command with a bound precedes this one in the log, and a
+        closed timestamp needs no commit wait any more (T3)."""
         state = self.state
         if self.may_change() and self._leadership.clock_trusted():
             at = Timestamp(self.clock.earliest() - 1)
@@ -1129,11 +1132,11 @@ class Leaseholder:
             self.read_ts = max(self.read_ts, at)
 
     # -- merges --------------------------------------------------------------------------------------------
-    # Both sides are without a lock when they are joined. So no token outlives a merge: the halves of an earlier split
-    # share theirs, and one that lives in the left would vouch for locks that were lost in the right (K1).
+    # Neither side holds a lock when they are merged, so no token outlives a merge. The halves of an earlier split share
+    # their tokens, and one that lives in the left would vouch for locks that were lost in the right (K1).
 
     def may_change(self) -> bool:
-        """Whether it serves, and neither its lease nor its borders are about to change."""
+        """Whether this leaseholder serves, and neither its lease nor its boundaries are about to change."""
         busy = self.frozen or self._merging or self._split or self.state.freeze
         return self.serving and not busy
 
@@ -1182,7 +1185,7 @@ class Leaseholder:
             # Perhaps a late copy: every node has that range's tombstone, and would delete the right half (P5).
             return api.Moved([descriptor])
         if descriptor.outgoing:
-            return api.Moved([])  # not while it is joint, which ends by itself (G7)
+            return api.Moved([])  # not in a joint configuration, which ends by itself (G7)
         if request.key < META_END:
             return api.Refused("0A000", "the index of ranges must stay in one range")
         if self._split is not None:
@@ -1202,7 +1205,7 @@ class Leaseholder:
         return None
 
     def _withdraw_right_of(self, cut: bytes, response: api.Response) -> None:
-        """Whoever waits for locks that touch the right half is answered (R1)."""
+        """Answer the requests that wait for locks in the right half (R1)."""
         for waiter in self.locks.waiters():
             if any((end or start + b"\0") > cut for start, end, _ in waiter.items):
                 self._withdraw(waiter.entry, response)
@@ -1216,11 +1219,11 @@ class Leaseholder:
                 self._answer(waiter.handle[0], response)
 
     def on_split_applied(self, right: RangeDescriptor, first_term: int) -> Handover:
-        """Clip the lock table at the cut; what the right half's replica on this node may take over (R1)."""
+        """Clip the lock table at the split key, and return the handover for this node's right half (R1)."""
         self._withdraw_right_of(right.start, api.Moved([right]))
         entries = self.locks.split(right.start)
         self._drain_locks()
-        for entry in entries:  # who is waited for may be gone from here: look again, at the keys left
+        for entry in entries:  # an awaited attempt may have left this half: retry its waiters
             self._wake_finished(entry.attempt)
         return Handover(first_term, self.read_ts, entries)
 
@@ -1247,7 +1250,7 @@ class Leaseholder:
         self._wake_finished(proposal.attempt)
 
     def _on_rejected(self, proposal: Proposal) -> None:
-        """The descriptor changed under the proposal: certainly not applied (R5)."""
+        """Handle a proposal that was not applied because the descriptor changed (R5)."""
         entry = proposal.entry
         if entry is not None and entry.state is EntryState.PROPOSED:
             if entry.attempt in self.state.prepares:
@@ -1258,7 +1261,7 @@ class Leaseholder:
         self._drain_locks()
 
     def _complete_outcome(self, proposal: Proposal, effect: Effect) -> None:
-        """1PC, decision, abort: the outcome that stands now, shown after commit wait (T3)."""
+        """Complete a 1PC, a decision or an abort: report the recorded outcome after commit wait (T3)."""
         entry = proposal.entry
         if entry is not None and self.locks.entries.get(entry.attempt) is not entry:
             entry = self.locks.entries.get(entry.attempt)
@@ -1320,13 +1323,13 @@ class Leaseholder:
         descriptor = self.state.descriptor
         entry = self.locks.entries.get(proposal.attempt)
         at = proposal.command.at
-        if effect.resume:  # the next part's turn comes when it is asked for; its keys stay locked
-            if entry is not None:  # what is resolved is no write any more: a split goes by what is left (R4)
+        if effect.resume:  # the next part is resolved on request, and its keys stay locked
+            if entry is not None:  # resolved keys are no longer writes: a split divides only the rest (R4)
                 entry.resolved = effect.resume
                 written = [key for key, _ in effect.part]
                 for key in written:
                     entry.writes.pop(key, None)
-                if self.clock.wait_us_until_past(at) <= 0:  # it shows (T3)
+                if self.clock.wait_us_until_past(at) <= 0:  # the part is visible (T3)
                     self.locks.release_below(entry, written, effect.resume)
                     self._drain_locks()
             self._after_commit_wait(at, None, proposal.handles, api.Resolved(descriptor.start, effect.resume))
@@ -1339,7 +1342,7 @@ class Leaseholder:
     def _complete_merge(self, proposal: Proposal, effect: Effect) -> None:
         self.read_ts = max(
             self.read_ts, effect.read_ts
-        )  # nothing is written below what the right showed (R2)
+        )  # nothing is written below a read that the right range served (R2)
         self._complete_plain(proposal, effect)
 
     def _complete_plain(self, proposal: Proposal, effect: Effect) -> None:

@@ -1,4 +1,4 @@
-"""What a lock request asks for: points and spans in a mode, and the summary by which two requests are compared.
+"""The items of a lock request: points and spans in a mode, and the summary by which two requests are compared.
 
 A page of a scan that locks its rows is one span and up to 4096 points. Comparing such requests item by item takes 16
 million steps, more than a lease lasts; so each is summarised once, and two summaries are compared by their bounds, by
@@ -48,8 +48,8 @@ def with_their_ties(keys: Iterable[bytes]) -> list[list[bytes]]:
 
 
 def items_of_keys(keys: Sequence[bytes], mode: int) -> list[Item]:
-    """What locks these keys: one span where they follow each other without a gap, as those of a bulk load do. Half a
-    million points take a second to let go of. Each key may be followed by its tie, as in a bulk DELETE."""
+    """Return the lock items for these keys: one span if they are consecutive, as those of a bulk load are, because half
+    a million points take a second to release. Each key may be followed by its tie, as in a bulk DELETE."""
     if len(keys) >= RUN_MIN and (_is_run(keys) or _is_run_with_ties(keys)):
         return [(keys[0], keys[-1] + b"\0", mode)]
     return [(key, None, mode) for key in keys]
@@ -95,7 +95,7 @@ class ItemSet:
         self.points: dict[bytes, int] = {}
         """Each point in its strongest mode."""
         self.spans: list[tuple[bytes, bytes, int]] = []
-        """Few: a request of a scan has one."""
+        """There are few spans: a scan's request has one."""
         points = self.points
         for start, end, mode in items:
             if end is not None:

@@ -4,14 +4,15 @@ Rosenkrantz, Stearns, Lewis, "System Level Concurrency Control for Distributed D
 wound-wait; rules K1–K7, C3, S1, R1 and R4 of the transaction protocol bind it. In memory only, at the leaseholder; what
 must survive a leader change is in prepare records, from which `adopt_prepared` rebuilds entries.
 
-The idea: one `LockEntry` per attempt at this range, named by a token. A request asks for items; whatever conflicts is
-either wounded (younger and not yet proposed) or waited for, in one queue ordered by age. Between two *patient*
-entries age does not count: neither wounds the other or queues behind it, and their gateways look for deadlocks.
+There is one `LockEntry` per attempt at this range, named by a token. A request asks for items; whatever conflicts is
+either wounded (younger and not yet proposed) or waited for, in one queue ordered by age. Between two *no-wound* (READ
+COMMITTED) entries age does not count: neither wounds the other or queues behind it, and their gateways look for
+deadlocks.
 
 Invariants (checked by `validate`):
 1. No two entries hold conflicting locks on overlapping keys.
 2. An entry is in `entries` exactly while it holds a token; losing any lock involuntarily kills the whole entry (K1).
-3. No waiter is granted past an older conflicting waiter (K3), unless both are patient.
+3. No waiter is granted past an older conflicting waiter (K3), unless both are no-wound.
 4. An entry that is proposed or prepared is never wounded (C3), and never waits (K2).
 5. Every waiter conflicts with some older or unwoundable holder, or some older waiter.
 
@@ -38,26 +39,27 @@ from txndb.ranges.spans import HeldSpans
 
 CAUSES_KEPT = 1024
 MANY_KEYS = 64
-"""Of so many it is asked first whether one span has them all."""
+"""For more keys than this, first check whether a single span covers them all."""
 REBUILD_POINTS_MIN = 1024
 WALKED_POINTS_MAX = 1024
-"""Where a span has more locked points than this, and many of all, their holders are looked at one by one, not they."""
+"""If a span has more locked points than this, and a large share of all, the holders are scanned instead of the
+points."""
 
 POINTS_MAX = 16_384
-"""An entry with more points locks whole pages as spans where nobody else is: each point is an object, and a million of
-them stop the node when memory is looked through."""
+"""An entry with more points than this locks whole pages as spans where no other entry has locks. Each point is an
+object, and a million of them stall the node during Python's garbage collection."""
 
 Age = tuple[int, bytes]
 
 
 def _table_of(key: bytes) -> tuple[int, int] | None:
-    """The table and index whose entry a key is."""
+    """Return the table and the index to which a key belongs."""
     found = decode_table_prefix(key)
     return None if found is None else found[:2]
 
 
 class EntryState(enum.IntEnum):
-    """Where an attempt stands at this range; only ACTIVE entries can be wounded or dropped."""
+    """The state of an attempt at this range. Only ACTIVE entries can be wounded or dropped."""
 
     ACTIVE = 0
     PROPOSED = 1
@@ -97,24 +99,23 @@ class LockEntry:
         self.bound = Timestamp(0)
         """b of a prepare or c of a 1PC: readers at s >= bound wait. Invariant: 0 while ACTIVE."""
         self.decided = Timestamp(0)
-        """c, once it is known here that the attempt has committed; while a part of it is prepared yet."""
+        """The commit timestamp c, once it is known here, while some parts are still prepared."""
         self.points: dict[bytes, int] = {}
         self.spans = HeldSpans()
         self.writes: dict[bytes, None] = {}
-        """The keys a proposed or prepared entry writes here. Not a set: the garbage collector would look through it."""
+        """The keys that a proposed or prepared entry writes here. Not a set, which the garbage collector would scan."""
         self.resolved = b""
-        """Those below it are applied, and no writes any more."""
+        """The keys below this one are resolved, and no longer count as writes."""
         self.asked_us = 0
-        """Since when its gateway owes an answer whether the attempt lives (monotonic); 0: it owes none."""
+        """Since when its gateway owes an answer on whether the attempt is alive (monotonic), or 0."""
         self.heard_us = 0
         """When the gateway was last known to hold this attempt (monotonic)."""
         self.patient = False
         self.loosened: int | None = None
-        """The number of its last `DowngradeLocks`. None in an entry that was handed over: it loosens nothing any
-        more."""
+        """The number of its last `DowngradeLocks`. None in a transferred entry, which downgrades nothing any more."""
 
     def may_wound(self, holder: LockEntry) -> bool:
-        """Whether a holder in its way has to go (K3, C3)."""
+        """Whether this entry wounds a conflicting holder instead of waiting for it (K3, C3)."""
         younger = holder.state is EntryState.ACTIVE and self.age < holder.age
         return younger and not (self.patient and holder.patient)
 
@@ -129,7 +130,7 @@ class LockEntry:
 
     @property
     def has_many_points(self) -> bool:
-        """Whether it is time to lock pages instead."""
+        """Whether the entry has so many points that it should lock whole pages instead."""
         return len(self.points) >= POINTS_MAX
 
     def holds_all_exclusive(self, keys: list[bytes]) -> bool:
@@ -151,7 +152,7 @@ class LockEntry:
 
 
 class Waiter:
-    """A parked request: what it wants, and the handle its driver knows it by."""
+    """A parked lock request: its items, and the handle by which its driver knows it."""
 
     __slots__ = ("_wanted", "due_us", "entry", "handle", "items", "order")
 
@@ -176,7 +177,7 @@ class Waiter:
 
 
 class PointLock:
-    """Who holds one key: one exclusive holder or several shared ones."""
+    """The holders of one key: one exclusive holder or several shared ones."""
 
     __slots__ = ("exclusive", "shared")
 
@@ -193,14 +194,14 @@ class LockTable:
         self.term = term
         self.entries: dict[bytes, LockEntry] = {}
         self.wounded: list[tuple[LockEntry, list[Waiter]]] = []
-        """Killed involuntarily since last drained, each with the requests it had waiting."""
+        """The entries wounded since the list was last drained, each with the requests it had waiting."""
         self.causes: dict[bytes, tuple[bytes, bytes]] = {}
-        """Of the last attempts wounded: over which key, and for whom; only for the words of their errors."""
+        """For recently wounded attempts: the contended key and the winner. This is only used in error messages."""
         self.granted: list[Waiter] = []
         """Waiters granted since last drained."""
         self._points: SortedDict = SortedDict()
         self._span_holders: dict[int, dict[LockEntry, None]] = {SHARED: {}, EXCLUSIVE: {}}
-        """By mode, who holds spans of it."""
+        """For each mode, the entries that hold spans in it."""
         self._waiters: list[Waiter] = []
         self._counter = 0
 
@@ -213,7 +214,7 @@ class LockTable:
         )
 
     def open(self, txn: TxnMeta, token: bytes) -> LockEntry | None:
-        """The entry a request names, created for an attempt's first request; None: wounded (K1)."""
+        """Return the entry that a request names, creating it for a first request. None means wounded (K1)."""
         entry = self.entries.get(txn.attempt)
         if token:
             if entry is not None and entry.token == token:
@@ -225,7 +226,7 @@ class LockTable:
         return entry
 
     def find(self, attempt: bytes, token: bytes) -> LockEntry | None:
-        """The entry with exactly this token; None: unknown, so wounded (K1)."""
+        """Return the entry with exactly this token. None means that it is unknown, and so wounded (K1)."""
         entry = self.entries.get(attempt)
         if entry is None or entry.token != token:
             return None
@@ -247,7 +248,7 @@ class LockTable:
         if not missing:
             return True
         wounded_before = len(self.wounded)
-        if len(self._waiters) >= LOCK_WAITERS_MAX:  # before anyone is wounded for a request that is refused
+        if len(self._waiters) >= LOCK_WAITERS_MAX:  # checked first, so that a refused request wounds no entry
             raise LimitError(f"more than {LOCK_WAITERS_MAX} requests wait for locks of range {self.range_id}")
         request = Waiter(entry, missing, handle, due_us)
         blocked = self._settle_conflicts(request) or self._older_waits(request)
@@ -272,7 +273,7 @@ class LockTable:
         return not (a.entry.patient and b.entry.patient) and a.wanted.conflicts(b.wanted)
 
     def _settle_conflicts(self, request: Waiter) -> bool:
-        """Wound every younger ACTIVE holder in the way (K3); whether any other holder remains."""
+        """Wound every younger ACTIVE holder that conflicts (K3), and return whether any other holder remains."""
         blocked = False
         entry = request.entry
         for holder, key in self._holders(request):
@@ -285,8 +286,8 @@ class LockTable:
         return blocked
 
     def _holders(self, request: Waiter) -> Iterator[tuple[LockEntry, bytes]]:
-        """Entries whose locks conflict with the request (the asker itself may be among them), in a stable order, and
-        over which key."""
+        """Yield, in a stable order, the entries whose locks conflict with the request, each with the key. The requester
+        itself may be among them."""
         for item in request.items:
             for holder in self._holders_of_points(item):
                 yield holder, item[0]
@@ -316,8 +317,8 @@ class LockTable:
 
     @staticmethod
     def _holds_point_in(entry: LockEntry, start: bytes, end: bytes, mode: int) -> bool:
-        """Whether a point of the entry conflicts with a lock of `mode` on [start, end); of many there, one of the first
-        does."""
+        """Whether a point of the entry conflicts with a lock of `mode` on [start, end). With many points there, the
+        search ends early."""
         points = entry.points.items()
         return any(start <= key < end and (mode == EXCLUSIVE or held == EXCLUSIVE) for key, held in points)
 
@@ -365,21 +366,21 @@ class LockTable:
         if len(fresh) < REBUILD_POINTS_MIN:
             for key, lock in fresh.items():
                 self._points[key] = lock
-        else:  # sorted at once: one by one, a new leader that adopts a bulk load is late with its heartbeats
+        else:  # sort in bulk: otherwise a new leader that adopts a bulk load is late with its heartbeats
             self._points.update(fresh)
 
     # -- letting go ----------------------------------------------------------------------------------------
 
     def release(self, entry: LockEntry) -> None:
-        """Drop an entry with all its locks, by its owner's wish or at its end; grants who can go on."""
+        """Drop an entry with all its locks, and grant the waiters that can proceed."""
         if self.entries.get(entry.attempt) is not entry:
             return
         self._remove(entry)
         self.pump()
 
     def wound(self, entry: LockEntry, winner: LockEntry, key: bytes) -> None:
-        """Kill an ACTIVE entry for `winner`, who wants `key` (K1, K3); its waiting requests are reported in `wounded`.
-        The caller pumps."""
+        """Kill an ACTIVE entry for `winner`, which wants `key` (K1, K3). Its waiting requests are reported in
+        `wounded`. The caller must call `pump`."""
         if entry.state is not EntryState.ACTIVE:
             raise InternalError(
                 "a proposed or prepared transaction cannot be wounded"
@@ -402,8 +403,8 @@ class LockTable:
         entry.spans = HeldSpans()
 
     def release_below(self, entry: LockEntry, written: list[bytes], end: bytes) -> None:
-        """What the entry did below `end` shows, the last of it at `written`: others may lock there; grants who can go
-        on."""
+        """Release the entry's locks below `end`, where its writes are visible now, and grant the waiters that can
+        proceed. `written` holds the keys of the part that was resolved last."""
         points = entry.points
         self._free(entry, {key: points.pop(key) for key in written if key in points})
         entry.spans.cut_below(end)
@@ -429,7 +430,7 @@ class LockTable:
         self.pump()
 
     def _free(self, entry: LockEntry, points: dict[bytes, int]) -> None:
-        """The entry no longer holds these."""
+        """Release these points of the entry."""
         free: list[bytes] = []
         for key, mode in points.items():
             lock = self._points[key]
@@ -442,7 +443,8 @@ class LockTable:
         self._forget(free)
 
     def _forget(self, free: list[bytes]) -> None:
-        """Drop points that nobody holds. One by one a bulk load's 300,000 took a second, and its leader the lease."""
+        """Drop points without a holder. Deleting a bulk load's 300,000 one by one takes a second, and costs the
+        lease."""
         if len(free) < REBUILD_POINTS_MIN or 2 * len(free) < len(self._points):
             for key in free:
                 del self._points[key]
@@ -453,7 +455,7 @@ class LockTable:
         self._points = SortedDict(held)
 
     def reactivate(self, entry: LockEntry) -> None:
-        """What was proposed for an entry certainly did not happen (R5): it may be wounded again, by who waits (K3)."""
+        """Make an entry ACTIVE again after its proposal certainly failed (R5). Waiters may now wound it (K3)."""
         entry.state, entry.bound, entry.writes = EntryState.ACTIVE, Timestamp(0), {}
         self.pump()
 
@@ -463,15 +465,17 @@ class LockTable:
         self.pump()
 
     def end_overdue(self, now_us: int) -> tuple[list[Waiter], int]:
-        """Withdraw the waiters whose time is over; they, and when the next is due (0: none). An entry that holds
-        nothing and waits for nothing goes with its last waiter, but for a patient one, which asks again."""
+        """Withdraw the waiters that timed out. Returns them, and the next timeout (0 if none). An entry without locks
+        is removed with its last waiter, except for a no-wound entry, which asks again."""
         over = [w for w in self._waiters if w.due_us and w.due_us <= now_us]
         if over:
             self._waiters = [w for w in self._waiters if not (w.due_us and w.due_us <= now_us)]
             for waiter in over:
                 entry = waiter.entry
                 if not (entry.points or entry.spans or entry.patient or self.waiters_of(entry)):
-                    if self.entries.get(entry.attempt) is entry:  # not if it went with another of its waiters
+                    if (
+                        self.entries.get(entry.attempt) is entry
+                    ):  # it may have been removed with another waiter
                         self._remove(entry)
             self.pump()
         return over, min((w.due_us for w in self._waiters if w.due_us), default=0)
@@ -484,7 +488,7 @@ class LockTable:
         return any(holder.state is EntryState.ACTIVE for holder in holders) or self._older_waits(request)
 
     def is_free(self, entry: LockEntry, start: bytes, end: bytes) -> bool:
-        """Whether nobody but the entry has a lock in [start, end), or waits for any."""
+        """Whether no other entry has a lock in [start, end), and no request waits for any lock."""
         if self._waiters:
             return False
         request = Waiter(entry, [(start, end, EXCLUSIVE)], None)
@@ -500,7 +504,7 @@ class LockTable:
         )
 
     def blockers(self, waiter: Waiter) -> list[LockEntry]:
-        """Whom a waiter waits for: who holds what it wants, then who is before it in the queue."""
+        """Return the entries that a waiter waits for: the conflicting holders, then those ahead of it in the queue."""
         found = [holder for holder, _ in self._holders(waiter)]
         found += [
             w.entry for w in self._waiters if w.order < waiter.order and self._waits_conflict(w, waiter)
@@ -508,7 +512,7 @@ class LockTable:
         return [entry for entry in dict.fromkeys(found) if entry is not waiter.entry]
 
     def pump(self) -> None:
-        """Grant waiters in order of age, wounding anew (K3: wounding is re-evaluated at every grant)."""
+        """Grant waiters in order of age, wounding again (K3: wounding is re-evaluated at every grant)."""
         if not self._waiters:
             return
         again = True
@@ -554,10 +558,13 @@ class LockTable:
         parts: Iterable[Sequence[bytes]],
         is_awaited: Callable[[bytes, bytes], bool] = lambda start, end: False,
     ) -> LockEntry:
-        """Rebuild the entry of a prepare record: exclusive on the writes of its parts, each ascending (L1); its reads
-        are not locked. Of a large one whole pages are locked where nobody else is: key by key a million of them take
-        longer than an election, and then as long at the next leader. Adopt the small ones first; `is_awaited` says
-        whether one that is adopted later may have writes in a span."""
+        """Rebuild the entry of a prepare record (L1). The writes of its parts, each ascending, are locked exclusively,
+        and its reads are not locked.
+
+        A large record locks whole pages where no other entry has locks: a million single keys take longer than an
+        election, and then as long again at the next leader. Adopt the small records first. `is_awaited` says whether a
+        record that is adopted later may have writes in a span.
+        """
         entry = LockEntry(txn, self._new_token())
         entry.state = EntryState.PREPARED
         entry.bound = bound
@@ -571,19 +578,19 @@ class LockTable:
                 if len(items) >= POINTS_MAX and len(found) > 1 and not is_awaited(page[0], page[-1] + b"\0"):
                     found = self.in_one(entry, page) or found
                 items += found
-        self._grant(entry, items)  # at once: many points are sorted in again and again otherwise
+        self._grant(entry, items)  # in one call, or many points would be sorted repeatedly
         return entry
 
     def in_one(self, entry: LockEntry, keys: Sequence[bytes]) -> list[Item]:
-        """One exclusive lock from the first to the last of these ascending keys; none where somebody else has one
-        there, or where they are of two tables: others may use what lies between."""
+        """Return one exclusive span from the first to the last of these ascending keys. Returns no item if another
+        entry has a lock there, or if the keys belong to two tables, since others may use the keys in between."""
         start, end = keys[0], keys[-1] + b"\0"
         if _table_of(start) != _table_of(keys[-1]) or not self.is_free(entry, start, end):
             return []
         return [(start, end, EXCLUSIVE)]
 
     def waiters(self) -> Iterator[Waiter]:
-        """Everyone who waits, oldest first."""
+        """Return all waiters, oldest first."""
         return iter(tuple(self._waiters))
 
     def waiters_of(self, entry: LockEntry) -> list[Waiter]:
@@ -595,11 +602,11 @@ class LockTable:
     # -- splits --------------------------------------------------------------------------------------------
 
     def split(self, cut: bytes) -> list[LockEntry]:
-        """Clip every entry at `cut`; the clipped right parts are returned as entries under the same token (R1).
+        """Clip every entry at `cut`, and return the right parts as entries under the same token (R1).
 
-        A prepared entry of which a half holds no write becomes an ACTIVE reader there (R4); of one that committed
-        already such a half needs no lock any more: `max_applied_ts` of both halves is above its reads. Waiters touch
-        the left only (the caller has answered the others), so they stay; who was made a reader may be wounded now.
+        A half of a prepared entry without a write becomes an ACTIVE reader (R4). If the entry has committed, such a
+        half needs no lock, because `max_applied_ts` of both halves is above its reads. Waiters touch only the left half
+        (the caller has answered the others), so they stay. An entry that became a reader may now be wounded.
         """
         right: list[LockEntry] = []
         waiters = self._waiters
@@ -631,7 +638,7 @@ class LockTable:
         return right
 
     def _outlives_split(self, half: LockEntry) -> bool:
-        """A half without a write is an unprepared reader, or, where it committed, nothing (R4)."""
+        """Whether this half of an entry stays. Without a write it becomes a reader, or goes if it committed (R4)."""
         if half.state is EntryState.ACTIVE or half.writes:
             return True
         if half.state is EntryState.COMMITTING or half.resolved:

@@ -1,4 +1,4 @@
-"""How much a leaseholder is asked, and where a cut would halve that."""
+"""Measures a leaseholder's load, and finds the split key that would halve it."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from txndb.ranges import api
 SAMPLES_MAX: Final = 1024
 SAMPLES_MIN: Final = 32
 SHARE_MIN: Final = 0.25
-"""Of the requests, on each side of a cut."""
+"""The smallest share of the requests that each side of a split must get."""
 CROSSING_MAX: Final = 0.1
-"""Of the requests, on both sides: such a commit takes two phases afterwards."""
+"""The largest share of the requests that may touch both sides: such a commit takes two phases after the split."""
 
 
 class Meter:
-    """Of one term of leadership."""
+    """The load of one range during one term of leadership."""
 
     __slots__ = ("_every", "_read_us", "load", "requests", "samples", "since_us", "warm_us")
 
@@ -25,9 +25,9 @@ class Meter:
         """When the range was last too busy to be merged."""
         self.requests = 0
         self.load = 0
-        """Requests a second, over the last few."""
+        """Requests per second, averaged over the last few seconds."""
         self.samples: list[tuple[bytes, bytes]] | None = None
-        """While a cut is looked for: the lowest and highest keys of some requests, in order of time."""
+        """While a split key is sought: the lowest and highest keys of sampled requests, in order of time."""
         self._every = 1
 
     def read(self, now_us: int) -> int:
@@ -39,22 +39,22 @@ class Meter:
         return self.load
 
     def begin_sampling(self) -> None:
-        """Until `cut` is asked for."""
+        """Sample requests until `split_key` is called."""
         self.samples, self._every = [], 1
 
     def sample(self, request: api.Request) -> None:
-        """Ever fewer are kept, so that they cover the whole time."""
+        """Sample a request. The rate decreases, so that the samples cover the whole period."""
         if self.samples is None or self.requests % self._every:
             return
         if keys := _keys_of(request):
             self.samples.append((min(keys), max(keys)))
         if len(self.samples) >= SAMPLES_MAX:
-            # An odd step, or of alternating reads and commits one kind only would be seen.
+            # The step is odd, or only one kind of alternating reads and commits would be seen.
             self.samples, self._every = self.samples[::3], self._every * 3
 
     def cut(self) -> bytes | None:
-        """The key that halves the load, if there is one. It is chosen by the earlier samples and tried on the later
-        ones: load that moves on, as that of ascending keys does, is halved nowhere."""
+        """Return the key that halves the load, if any. It is chosen from the earlier samples and tested on the later
+        ones, so a load that moves, such as ascending inserts, yields no key."""
         samples, self.samples = self.samples or [], None
         if len(samples) < SAMPLES_MIN:
             return None

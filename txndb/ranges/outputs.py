@@ -1,7 +1,7 @@
-"""What a replica and its leaseholder want done: values that its driver takes and carries out after each step.
+"""The outputs of a replica and its leaseholder: values that the driver carries out after each step.
 
-A step changes the machine and adds to its outbox, in order; nothing happens outside before the step is over. So a step
-can be read by itself, and nobody who is told something can call back into the middle of it.
+A step changes the state machine and appends to its outbox, and nothing happens outside before the step is over. So a
+step can be read by itself, and no recipient of an output can call back into the middle of it.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from txndb.ranges.locks import LockEntry
 from txndb.ranges.state import Effect
 
 Handle = Any
-"""Whom to answer; opaque to ranges."""
+"""Identifies the request to answer. It is opaque to ranges."""
 
 
 class Handover:
-    """Locks and `read_ts` for exactly one term: of a split's right half on the same node (R1), or of the leader before,
-    whose descriptor then had this generation and end (L4; 0: a split's)."""
+    """Locks and `read_ts` for exactly one term. They come from a split on the same node (R1; `generation` is 0), or
+    from the previous leader, whose descriptor had this generation and end (L4)."""
 
     __slots__ = ("end", "entries", "generation", "read_ts", "term")
 
@@ -34,7 +34,7 @@ class Handover:
         self.end = end
 
     def fits(self, descriptor: RangeDescriptor) -> bool:
-        """Whether the range still has the borders that this was made for."""
+        """Whether the range still has the boundaries for which this handover was made."""
         return self.generation in (0, descriptor.generation) or self.end == descriptor.end
 
 
@@ -46,7 +46,7 @@ class Answer(NamedTuple):
 
 
 class Lost(NamedTuple):
-    """Tell the entry's gateway that its transaction lost."""
+    """Notify the entry's gateway that its transaction was wounded."""
 
     entry: LockEntry
     why: api.Wounded
@@ -80,13 +80,13 @@ class SplitApplied(NamedTuple):
 
 
 class Collected(NamedTuple):
-    """A piece of garbage collection applied; `effect.resume` is where the next one starts."""
+    """A batch of garbage collection applied. `effect.resume` is where the next one starts."""
 
     effect: Effect
 
 
 class MergeApplied(NamedTuple):
-    """A merge applied: the right range's replica ends at once."""
+    """A merge applied: the right range's replica must be destroyed at once."""
 
     right: RangeDescriptor
 

@@ -1,16 +1,15 @@
-"""Rows of the present kept in memory as a scan found them, so that the next scan need not walk them one by one.
+"""A cache of current rows as scans found them, so that later scans need not iterate over them one by one.
 
-To step through the engine's pairs costs several times what it costs to read the rows in them. A scan of many rows goes
-in pages of some hundred; each is kept, joined into one array, until one of its keys is written or the node's room for
-pages is needed for others.
+Stepping through the engine's pairs costs several times as much as reading the rows in them. A large scan proceeds in
+pages of some hundred rows. Each page is cached as one array until one of its keys is written or it is evicted.
 
 Invariants:
 1. A page holds the rows of all keys in [start, end) that are visible at its `newest`, the highest timestamp of their
    versions, and at any later one.
 2. Pages of a range do not overlap.
-3. A node's pages take at most `KEPT_PAGES_BYTES_MAX`, least recently used out first.
+3. A node's pages take at most `KEPT_PAGES_BYTES_MAX`, and the least recently used is evicted first.
 
-In memory only, beside the state of one replica; the past is read as ever.
+The cache is in memory only, per replica. Historical reads do not use it.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ class Page(msgspec.Struct, eq=False):
 
     @property
     def size(self) -> int:
-        """Bytes it takes, roughly."""
+        """The approximate size of the page in bytes."""
         return len(self.rows) + 2 * len(self.start) + 400
 
 
@@ -49,7 +48,7 @@ class Shelf:
         self.pages: OrderedDict[Page, None] = OrderedDict()
 
     def add(self, page: Page) -> None:
-        """Take one in; others leave for it."""
+        """Add a page, and evict others to make room."""
         self.pages[page] = None
         self.bytes += page.size
         while self.bytes > self.bytes_max:
@@ -57,35 +56,35 @@ class Shelf:
             oldest.home.remove(oldest)
 
     def use(self, page: Page) -> None:
-        """It is the last that would leave."""
+        """Mark a page as the most recently used."""
         self.pages.move_to_end(page)
 
     def remove(self, page: Page) -> None:
-        """It holds no longer, or has to leave."""
+        """Remove a page that is invalid or evicted."""
         del self.pages[page]
         self.bytes -= page.size
 
 
 class PageCache:
-    """Those of one range."""
+    """The cached pages of one range."""
 
     def __init__(self) -> None:
         self.starts: list[bytes] = []
-        """Ascending."""
+        """The start keys of the pages, ascending."""
         self._pages: dict[bytes, Page] = {}
 
     def at(self, start: bytes, end: bytes, timestamp: int) -> Page | None:
-        """The page that begins there, for a scan up to `end` as of this timestamp."""
+        """Return the page that begins at `start`, if it suits a scan up to `end` as of this timestamp."""
         page = self._pages.get(start)
         return page if page is not None and page.end <= end and timestamp >= page.newest else None
 
     def border(self, start: bytes, end: bytes) -> bytes:
-        """Where the next page after `start` begins, at most `end`: a new one goes up to there."""
+        """Return where a new page from `start` must end: at the next cached page, or at `end`."""
         place = bisect_right(self.starts, start)
         return min(self.starts[place], end) if place < len(self.starts) else end
 
     def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, shelf: Shelf) -> None:
-        """A scan found these rows in [start, end), and nothing newer."""
+        """Cache the rows that a scan found in [start, end), where no newer version exists."""
         place = bisect_left(self.starts, start)
         if place < len(self.starts) and self.starts[place] < end:
             return
@@ -96,13 +95,12 @@ class PageCache:
         shelf.add(page)
 
     def remove(self, page: Page) -> None:
-        """Forget one."""
         del self.starts[bisect_left(self.starts, page.start)]
         del self._pages[page.start]
         page.shelf.remove(page)
 
     def on_writes(self, lowest: bytes, highest: bytes) -> None:
-        """Versions of many keys were written, all of them between these two."""
+        """Invalidate the pages from `lowest` to `highest`, after a write of many keys between them."""
         if not self.starts:
             return
         first = max(bisect_right(self.starts, lowest) - 1, 0)
@@ -112,7 +110,7 @@ class PageCache:
                 self.remove(page)
 
     def on_write(self, key: bytes) -> None:
-        """A version of this key was written."""
+        """Invalidate the page of a key that was written."""
         place = bisect_right(self.starts, key) - 1
         if place >= 0:
             page = self._pages[self.starts[place]]

@@ -1,4 +1,4 @@
-"""Values, pages and versions out of a replica's state. Whether they may be shown is the caller's to know."""
+"""Reads values, pages and versions from a replica's state. The caller decides whether they may be returned."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from txndb.storage import history, mvcc
 from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
 
 DEAD_PAIRS_MIN: Final = 256
-"""A scan that looked at so many pairs notes where it found deleted rows only."""
+"""A scan that examined this many pairs records where it found only deleted rows."""
 
 Matcher = Callable[[bytes], bool] | mvcc.ScanReducer
 
 
 class Reader:
-    """Of one replica."""
+    """Reads the state of one replica."""
 
     def __init__(
         self, state: RangeState, clock: Clock, compile_program: Callable[[bytes], Matcher], shelf: Shelf
@@ -35,8 +35,8 @@ class Reader:
         self._shelf = shelf
 
     def gather(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
-        """Values as of `at` and the newest version among them; None as soon as they are too many bytes for an answer: a
-        thousand rows may be gigabytes."""
+        """Return the values as of `at` and the newest version among them, or None as soon as they exceed the size of a
+        response: a thousand rows may be gigabytes."""
         newest, size_bytes = 0, 0
         values: list[bytes | None] = []
         for key in keys:
@@ -49,7 +49,7 @@ class Reader:
         return values, Timestamp(newest)
 
     def gather_run(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
-        """The same for consecutive keys: one walk instead of a look for each."""
+        """Like `gather`, for consecutive keys: one scan replaces a lookup per key."""
         page = mvcc.scan(
             self.state.engine,
             keys[0],
@@ -65,7 +65,7 @@ class Reader:
         return [rows.get(key) for key in keys], Timestamp(page.max_version_ts)
 
     def page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
-        """A page of what is visible at a timestamp. Rows known to be deleted are passed at once."""
+        """Return a page of the rows that are visible at a timestamp. Spans known to be deleted are skipped."""
         start, end, dead = request.start, request.end, self.state.dead
         passed = dead.at(start, at) if dead.spans and not request.reverse else None
         if passed is not None:
@@ -78,7 +78,7 @@ class Reader:
             newest = max(newest, passed.newest)
         if not request.reverse and not request.program and (passed or page.examined >= DEAD_PAIRS_MIN):
             live = page.rows[0][0] if page.rows else page.resume_key or end
-            if start < live and at >= self.state.max_applied_ts:  # nothing newer was passed by
+            if start < live and at >= self.state.max_applied_ts:  # no newer version was skipped
                 dead.add(start, live, newest, page.examined - len(page.rows))
         return api.Rows(b"", page.rows, newest, page.resume_key or b"")
 
@@ -105,8 +105,8 @@ class Reader:
     def _digest(
         self, digester: mvcc.ScanReducer, start: bytes, end: bytes, at: Timestamp, over_us: int
     ) -> mvcc.ScanPage:
-        """One pair in place of the rows: an empty key, and what the digester makes of them. Pages that were kept are
-        not walked again; what is walked is kept if it is the present."""
+        """Return one pair instead of the rows: an empty key, and the reducer's result. Cached pages are used, and
+        scanned pages are cached if the read is of current data."""
         state, kept, monotonic_us = self.state, self.state.pages, self.clock.source.monotonic_us
         take, answer = digester.start()
         newest, examined = Timestamp(0), 0
@@ -123,7 +123,7 @@ class Reader:
                 newest = max(newest, Timestamp(found.newest))
                 if (
                     quick and reached < end and at >= state.max_applied_ts
-                ):  # pages of short spans would be many
+                ):  # short spans would fill the cache with small pages
                     kept.keep(start, reached, Timestamp(found.newest), rows, self._shelf)
             examined += PAGE_ROWS_MAX
             start = reached
@@ -134,7 +134,7 @@ class Reader:
                 return mvcc.ScanPage([(b"", answer())], newest, start, examined)
 
     def history(self, request: api.SnapshotScan, period: history.Period, end: bytes) -> api.Response:
-        """A page of versions. None is given once a deletion among them may have been collected (S1)."""
+        """Return a page of versions. It is refused once a deletion among them may have been collected (S1)."""
         if period.since < self.state.gc_threshold:
             return api.TOO_OLD
         unchanged = not period.whole and self.state.max_applied_ts <= period.since

@@ -55,14 +55,14 @@ from txndb.ranges.stale import read_closed
 from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict
 
 QUIESCE_TICKS = 40
-"""So many ticks of its store without a request or an entry, and a range may sleep."""
+"""A range may quiesce after this many ticks of its store without a request or an entry."""
 PAUSE_US_MAX = 500_000
-"""Writes that are slowed down are no further apart."""
+"""The longest pause between throttled writes."""
 
 
 def brings_data(command: Command) -> bool:
-    """Whether a full disk must refuse a command: new writes, but for the few bytes of the cluster's own rows, without
-    which nobody could even read."""
+    """Whether a full disk must refuse a command. It refuses new writes, except for the few bytes of system rows,
+    without which even reads would fail."""
     if isinstance(command, IngestCommand):
         return True
     if not isinstance(command, OnePhaseCommand | PrepareCommand):
@@ -71,22 +71,22 @@ def brings_data(command: Command) -> bool:
 
 
 class Room:
-    """What a node has room for: shared by its replicas, kept by who looks at the disk (P1)."""
+    """The node's resources that its replicas share. The store updates them when it checks the disk (P1)."""
 
     __slots__ = ("absent", "for_entries", "full_peers", "is_left", "pages")
 
     def __init__(self) -> None:
         self.is_left = True
-        """For proposals."""
+        """Whether the disk has room for proposals."""
         self.for_entries = True
-        """For data that other leaders send. Without it they are told nothing, as if the message was lost: a node that
-        wrote to the last byte could not start again."""
+        """Whether the disk has room for data from other leaders. If not, their messages are dropped as if lost, because
+        a node that filled its last byte could not restart."""
         self.full_peers: set[NodeId] = set()
         """The other members without room for data, by their last answers."""
         self.pages = Shelf()
-        """In memory: rows as scans found them."""
+        """The memory for cached pages of rows."""
         self.absent: set[NodeId] = set()
-        """Members out of reach: no range stays awake for them."""
+        """The unreachable members. No range stays awake for them."""
 
 
 class Replica:
@@ -110,9 +110,9 @@ class Replica:
         self.handover: Handover | None = None
         self.leader = ReplicaId(0)
         self.idle_ticks = 0
-        """How often time passed since the last request."""
+        """The number of ticks since the last request."""
         self.out: Outbox = []
-        """What is to be done, in order; the driver takes it after each step."""
+        """The outputs, in order. The driver takes them after each step."""
         self.proposed_bytes = 0
         self.pace_bytes_per_s = 0
         """How fast the log may grow while a snapshot is under way (G8); 0: at any rate."""
@@ -124,14 +124,15 @@ class Replica:
     # -- what the leaseholder asks (`Leadership`) ----------------------------------------------------------
 
     def _peers_are_full(self) -> bool:
-        """Most replicas have no room for data: what was proposed all the same would never commit, nor what follows."""
+        """Whether most replicas have no room for data. A proposal would then never commit, nor would any after it."""
         full = self._room.full_peers
         return bool(full) and not quorum.holds(self.raft.config, lambda voter: node_of(voter) not in full)
 
     def propose(self, command: Command) -> int:
-        """Append a command to the log; its index. Raises `NotLeader`, `ProposalDropped` or `DiskFullError`."""
+        """Append a command to the log and return its index. Raises `NotLeader`, `ProposalDropped` or
+        `DiskFullError`."""
         if (self._peers_are_full() or not self._room.is_left) and brings_data(command):
-            # What ends a transaction that is under way must get through.
+            # Commands that end a running transaction must still get through.
             whose = "the disks of most replicas are" if self._room.is_left else "the node's disk is"
             raise DiskFullError(f"{whose} full: no writes are taken until there is room again")
         data, now_us = encode_command(command), self._clock.source.monotonic_us()
@@ -144,7 +145,7 @@ class Replica:
         return index
 
     def lease_valid(self) -> bool:
-        """By a fresh clock (L2), and never with one that may be off by more than E (T1)."""
+        """Check the lease by a fresh clock reading (L2). It is invalid if the clock may be off by more than E (T1)."""
         now_us = self._clock.source.monotonic_us()
         raft = self.raft
         if raft.lease_until_us <= now_us:
@@ -171,7 +172,7 @@ class Replica:
         if leaseholder is None:
             if (answer := self.read_closed(request)) is not None:
                 return answer
-            self.wake()  # who asks here did not find the leader: it may be gone
+            self.wake()  # the sender did not find the leader, which may be gone
             descriptor = self.state.descriptor if self.state is not None else None
             return api.NotLeaseholder(self.range_id, self.leader, False, descriptor)
         if isinstance(request, api.TransferLease):
@@ -185,13 +186,13 @@ class Replica:
         return leaseholder.handle(request, handle)
 
     def read_closed(self, request: api.Request) -> api.Response | None:
-        """Answer a read of the past without a lease, if this replica can (G15)."""
+        """Answer a historical read without a lease, if this replica can (G15)."""
         if self.state is None or not isinstance(request, api.SnapshotGet | api.SnapshotScan):
             return None
         return read_closed(Reader(self.state, self._clock, self._compile, self._room.pages), request)
 
     def step(self, message: AnyMessage) -> None:
-        """A Raft message from a peer."""
+        """Step a Raft message from a peer."""
         if isinstance(message, TimeoutNow) and message.payload:
             self.handover = decode_handover(message.payload, message.term + 1)  # valid in that term only
         slept = self.raft.quiesced
@@ -202,7 +203,7 @@ class Replica:
             self.leaseholder.on_lease()
 
     def wake(self) -> None:
-        """End the group's sleep: somebody needs its leader, or its leader's node is thought dead (L3)."""
+        """Unquiesce the group, because a request needs its leader or the leader's node is thought dead (L3)."""
         self._wake(self._clock.source.monotonic_us())
 
     def _wake(self, now_us: int) -> None:
@@ -212,7 +213,7 @@ class Replica:
             self.out.append(RaftReady())
 
     def _maybe_sleep(self) -> None:
-        """An idle range that is replicated everywhere stops its heartbeats; it has no lease then (L3)."""
+        """Quiesce an idle range that is fully replicated: it stops its heartbeats, and then has no lease (L3)."""
         leaseholder = self.leaseholder
         if leaseholder is not None and len(self.raft.config.voters) > 1 and leaseholder.is_at_rest():
             absent = [one for one in self.raft.config.members if node_of(one) in self._room.absent]
@@ -230,7 +231,7 @@ class Replica:
                 self.out.append(RaftReady())
 
     def on_time(self) -> None:
-        """A timer asked for by `wake_in` is due."""
+        """Handle a timer that `WakeIn` asked for."""
         leaseholder = self.leaseholder
         if leaseholder is None:
             return
@@ -241,14 +242,14 @@ class Replica:
     # -- outputs of Raft -----------------------------------------------------------------------------------
 
     def on_soft_state(self, soft: SoftState) -> None:
-        """Roles changed. Must come before the entries of the same `Ready` are applied."""
+        """Handle a change of roles. This must come before the entries of the same `Ready` are applied."""
         self.leader = soft.leader
         leaseholder = self.leaseholder
         leads = soft.role is Role.LEADER
         if leaseholder is not None and (not leads or leaseholder.term != soft.term):
             self.leaseholder = None
             leaseholder.stop()
-        # It may have lost its state, and the lead with it, while this was made durable.
+        # The replica may have lost its state, and its leadership with it, while this was made durable.
         if leads and self.leaseholder is None and self.state is not None:
             self.leaseholder = Leaseholder(
                 self, self.out, self.state, self._clock, soft.term, self._compile, self._room.pages
@@ -290,7 +291,7 @@ class Replica:
             self.out.append(Serves())
 
     def _handover_of(self, term: int) -> Handover | None:
-        """What was handed over for this term: it is valid in no other (L4)."""
+        """Return the handover for this term. It is valid in no other (L4)."""
         handover = self.handover
         return handover if handover is not None and handover.term == term else None
 
@@ -305,24 +306,24 @@ class Replica:
     # -- administration ------------------------------------------------------------------------------------
 
     def lose_state(self) -> None:
-        """Its data goes, or is another replica's now: it serves nobody from here on."""
+        """Stop serving, because the replica's data is deleted or now belongs to another replica."""
         self.raft.lose_state()
         self.forget_state()
         self.out.append(RaftReady())
 
     def forget_state(self) -> None:
-        """The engine is about to hold something else."""
+        """Drop the state and the leaseholder, because the engine's data is about to be replaced."""
         leaseholder, self.leaseholder, self.state = self.leaseholder, None, None
         if leaseholder is not None:
             leaseholder.stop()
 
     def reconfigure(self, config: Config) -> None:
-        """Propose other members. Raises `NotLeader` or `ProposalDropped` where that cannot be now."""
+        """Propose a new configuration. Raises `NotLeader` or `ProposalDropped` if that is not possible now."""
         self.idle_ticks = 0
         try:
             self.raft.propose_config(config, self._clock.source.monotonic_us())
         finally:
-            self.out.append(RaftReady())  # it has woken up in any case
+            self.out.append(RaftReady())  # the group has unquiesced in any case
 
     def _farewell(self) -> bytes:
         return self.leaseholder.freeze() if self.leaseholder is not None else b""

@@ -1,10 +1,10 @@
-"""The spans that one lock entry holds, in the order in which they are found by bisection.
+"""The spans that one lock entry holds, sorted for binary search.
 
-A transaction may hold a million of them, and each request of others is compared with them while the leaseholder does
-nothing else. So of each mode only those are kept that lie in no other: their starts ascend, and then so do their ends.
-What covers a key, or overlaps a span, is then the last that begins before it, or none.
+A transaction may hold a million spans, and every request of another transaction is compared with them while the
+leaseholder does nothing else. So for each mode, only spans that lie in no other are stored: their starts ascend, and so
+do their ends. The only span that can cover a key, or overlap a span, is then the last one that begins before it.
 
-Invariant: the answers are those that all spans ever added would give one by one, empty and reversed ones too.
+Invariant: the results equal those of checking every span ever added, including empty and reversed ones.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ class HeldSpans:
                 yield start, end, mode
 
     def add(self, start: bytes, end: bytes, mode: int) -> None:
-        """Hold one more."""
         if self.covers(start, end, mode):
             return
         starts, ends = self._by_mode.setdefault(mode, ([], []))
@@ -63,7 +62,7 @@ class HeldSpans:
         return mode in self._by_mode
 
     def cut_below(self, end: bytes) -> None:
-        """Let go of everything below `end`."""
+        """Release everything below `end`."""
         for mode, (starts, ends) in list(self._by_mode.items()):
             gone = bisect_right(ends, end)
             begun = bisect_right(starts, end)
@@ -84,7 +83,7 @@ class HeldSpans:
         return at > 0 and (ends[at - 1] > start if end is None else ends[at - 1] >= end)
 
     def end_around(self, key: bytes, mode: int) -> bytes:
-        """Where the span of `mode` ends that holds the point; b"" where none does."""
+        """Return the end of the span of `mode` that holds the key, or b"" if there is none."""
         held = self._by_mode.get(mode)
         if held is None:
             return b""
@@ -102,8 +101,8 @@ class HeldSpans:
         return at > 0 and ends[at - 1] > start
 
     def first_conflict(self, wanted: ItemSet, mode: int) -> bytes | None:
-        """Where an item of a request conflicts with a span of `mode`: the start of one that does. In turns the next key
-        from a span on and the next span from a key on are looked up, so the steps are bounded by the fewer of both."""
+        """Return the start of a requested item that conflicts with a span of `mode`. The search alternates between the
+        next key and the next span, so it takes at most as many steps as the smaller of the two sets has."""
         held = self._by_mode.get(mode)
         if held is None:
             return None

@@ -1,6 +1,6 @@
-"""Reads of the past at any replica, without lease or lock (G15).
+"""Follower reads: historical reads at any replica, without a lease or locks (G15).
 
-A replica that has applied the entry which closed t has every version up to t, but for those of transactions that are
+A replica that has applied the entry that closed t has every version up to t, except those of transactions that are
 still prepared. A read that meets one of these goes to the leaseholder, and waits there.
 """
 
@@ -14,7 +14,7 @@ from txndb.ranges.state import RangeState
 
 
 def read_closed(reader: Reader, request: api.SnapshotGet | api.SnapshotScan) -> api.Response | None:
-    """The leaseholder's answer; None where only the leaseholder knows it."""
+    """Return the response that the leaseholder would give, or None if only the leaseholder can give it."""
     if isinstance(request, api.SnapshotGet):
         start, end = min(request.keys), max(request.keys) + b"\0"
     else:

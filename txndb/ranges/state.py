@@ -61,7 +61,7 @@ RAFT_INITIAL_TERM = 5
 
 
 class OutcomeRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A decided attempt, in its anchor's range; participants remain until every one has resolved (rule M5)."""
+    """The outcome of an attempt, in its anchor's range. It lists the participants until all have resolved (rule M5)."""
 
     status: int
     at: Timestamp
@@ -69,14 +69,14 @@ class OutcomeRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 WRITTEN_APART_MAX = 64
-"""Of more keys that are written together, what is known of the span around them is forgotten."""
+"""A write of more keys than this invalidates the caches for the whole span around them, not key by key."""
 
 UNBOUNDED = Timestamp((1 << 63) - 1)
 """The bound of writes that are staged: no reader waits for them."""
 
 
 class PrepareRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A participant's undecided writes: not visible, exclusive locks for whoever leads (rule L1)."""
+    """A participant's undecided writes. They are not visible, and every leader locks them exclusively (rule L1)."""
 
     txn: TxnMeta
     bound: Timestamp
@@ -92,12 +92,12 @@ class Prepared:
     def __init__(self, record: PrepareRecord) -> None:
         self.txn = record.txn
         self.bound = record.bound
-        """Of the first part: readers at or above it wait (M3)."""
+        """The bound of the first part. Readers at or above it wait (M3)."""
         self.anchor = record.anchor
         self.is_complete = False
         """Whether the bound was fixed after all parts: there is a record of it, and no further part comes."""
         self.parts: dict[int, Sequence[Write]] = {}
-        """Tuples: the collector of garbage looks through lists again and again."""
+        """The writes of each part. They are tuples, because Python's garbage collector scans lists repeatedly."""
 
     @property
     def writes(self) -> list[Write]:
@@ -105,8 +105,8 @@ class Prepared:
         return sorted((w for part in self.parts.values() for w in part), key=_key_of)
 
     def missing(self, writes: list[Write]) -> list[Write]:
-        """Those of `writes` (sorted, as every part is) that are not prepared: after a split, parts are cut elsewhere
-        than before, so one may be prepared in half (R5)."""
+        """Return the `writes` (sorted, as every part is) that are not prepared yet. After a split, parts are cut at
+        other keys than before, so a part may be half prepared (R5)."""
         first, last = writes[0][0], writes[-1][0]
         held = {
             write[0]
@@ -117,11 +117,10 @@ class Prepared:
         return [write for write in writes if write[0] not in held] if held else writes
 
     def add(self, number: int, writes: list[Write]) -> None:
-        """Take a part in."""
         self.parts[number] = tuple(writes)
 
     def fix(self, bound: Timestamp) -> None:
-        """All parts are there, and readers at or above it wait."""
+        """Fix the bound once all parts are prepared. Readers at or above it wait."""
         self.bound, self.is_complete = bound, True
 
     def part_of(self, start: bytes, end: bytes) -> int | None:
@@ -156,7 +155,7 @@ class DecisionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The hot part of a range's state, in every engine batch."""
+    """The part of a range's state that every engine batch writes."""
 
     index: int
     term: int
@@ -164,7 +163,7 @@ class Applied(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Settings(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The cold part: the descriptor and the thresholds."""
+    """The rarely changing part of a range's state: the descriptor and the thresholds."""
 
     descriptor: RangeDescriptor
     outcome_gc_ts: Timestamp
@@ -174,19 +173,19 @@ class Settings(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class UninitializedMarker(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Stands in the engine in place of a replica's state. Since cluster version 3."""
+    """Takes the place of a replica's state in the engine. Since cluster version 3."""
 
     replica_id: ReplicaId
     partial: RangeDescriptor | None = None
-    """Pieces of a snapshot may lie in these spans (G8)."""
+    """Chunks of a snapshot may lie in this descriptor's spans (G8)."""
     swallowed: bool = False
-    """Its left neighbour has its data, and its tombstone is still to be written (P3)."""
+    """The range was merged into its left neighbour, and its tombstone is still to be written (P3)."""
     former: RangeDescriptor | None = None
-    """Of the state that was given up: by it a hollow replica asks whether its range still exists (G5)."""
+    """The descriptor of the deleted state, by which replica GC checks whether the range still exists (G5)."""
 
 
 class Verdict(enum.IntEnum):
-    """What became of a command."""
+    """The result of applying a command."""
 
     APPLIED = 0
     OTHER_TERM = 1
@@ -208,13 +207,13 @@ class Effect(msgspec.Struct, frozen=True, gc=False):
     outcome: OutcomeRecord | None = None
     right: RangeDescriptor | None = None
     resume: bytes = b""
-    """Where a piece of GC stopped; nothing is left where it is empty."""
+    """Where a batch of GC stopped. It is empty if nothing is left."""
     part: Sequence[Write] = ()
-    """What a resolve has made visible, or dropped."""
+    """The writes that a resolve has made visible, or dropped."""
     resume_after: bytes = b""
-    """Of outcomes: the last attempt looked at, of those anchored at `resume`."""
+    """For outcome GC: the last attempt examined among those anchored at `resume`."""
     read_ts: Timestamp = Timestamp(0)
-    """Of a merge: up to where the right range was read."""
+    """For a merge: the highest timestamp at which the right range was read."""
     pairs: Iterator[tuple[bytes, bytes]] | None = None
     """For a checksum: the state at this entry."""
 
@@ -251,14 +250,14 @@ class RangeState:
         self.max_applied_ts = applied.max_applied_ts
         self.prepares: dict[bytes, Prepared] = {}
         self.dead = DeadSpans()
-        """Where only deleted rows are, as far as a scan has found out."""
+        """The spans in which scans have found only deleted rows."""
         self.pages = PageCache()
         self.weight_bytes = 0
-        """The size of all pairs, when somebody last looked."""
+        """The size of all pairs at the last measurement."""
         self.unweighed_bytes = 0
-        """Bytes applied since then, below zero while there is no need to look again."""
+        """The bytes applied since then. It is negative while there is no need to measure again."""
         self.size_bytes = 0
-        """For people: its weight, and all that was applied since."""
+        """The size shown to operators: the measured size plus everything applied since."""
         self._fresh_outcomes: dict[bytes, OutcomeRecord] = {}
         """By key, outcomes in the batch that is being built; the engine does not show them yet."""
         self.decisions: dict[bytes, DecisionRecord] = {}
@@ -333,14 +332,14 @@ class RangeState:
             else:
                 command = decode_command(entry.data)
                 if isinstance(command, _READ_THE_ENGINE) and batch.ops:
-                    # These read what earlier entries wrote: with one batch boundary for all replicas, they read alike.
+                    # These read what earlier entries wrote, so all replicas must end the batch here to read alike.
                     self._write_out(batch, entry.index - 1)
                     batch = WriteBatch()
                 effects.append(self._apply_command(batch, entry, command))
                 if effects[-1].verdict is Verdict.NO_NEIGHBOUR:
                     self.applied_index -= 1
                     break
-                if isinstance(command, OutcomeGcCommand):  # what it collects is not there for the next entry
+                if isinstance(command, OutcomeGcCommand):  # the next entry must not see what it collects
                     self._write_out(batch, entry.index)
                     batch = WriteBatch()
         self._write_out(batch, self.applied_index)
@@ -370,7 +369,7 @@ class RangeState:
         batch.put(keys.settings_key(self.range_id), _encode(self._settings()))
 
     def redescribe(self, batch: WriteBatch, descriptor: RangeDescriptor) -> None:
-        """Have another descriptor from this batch on (G7)."""
+        """Replace the descriptor as of this batch (G7)."""
         self.descriptor = descriptor
         self._put_settings(batch)
 
@@ -389,8 +388,8 @@ class RangeState:
     def _forget_what_is_known(
         self, lowest: bytes, highest: bytes, written: list[bytes] | None = None
     ) -> None:
-        """Of dead rows and kept pages, where these keys lie, or all from the lowest to the highest."""
-        # C1 keeps such a command away; what came through would never be seen again.
+        """Invalidate dead spans and cached pages for the `written` keys, or for all from `lowest` to `highest`."""
+        # Rule C1 rejects such a command. A write outside the range would never be seen again.
         if lowest < self.descriptor.start or highest >= self.descriptor.end:
             raise InternalError(f"range {self.range_id}: a write beyond its borders")
         if written is not None:
@@ -466,7 +465,7 @@ class RangeState:
             prepared = self.prepares[attempt] = Prepared(record)
         missing = prepared.missing(command.writes)
         if missing:
-            number = max(prepared.parts, default=-1) + 1  # by what is stored: a restart knows no more
+            number = max(prepared.parts, default=-1) + 1  # derived from stored parts, as after a restart
             prepared.add(number, missing)
             self._put_part(batch, self.range_id, prepared, number)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
@@ -504,7 +503,7 @@ class RangeState:
         decision = DecisionRecord(command.attempt, command.anchor, command.at, command.participants)
         self.decisions[command.attempt] = decision
         batch.put(keys.decision_key(self.range_id, command.attempt), _encode(decision))
-        if len(self.prepares[command.attempt].parts) == 1:  # more of them are resolved one by one
+        if len(self.prepares[command.attempt].parts) == 1:  # several parts are resolved one by one
             prepared = self._drop_prepare(batch, command.attempt)
             if prepared is not None:
                 self._write_versions(batch, prepared.writes, command.at)
@@ -516,7 +515,8 @@ class RangeState:
             return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
         if self.too_old(command.attempt) and command.attempt not in self.prepares:
             return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
-        # What is still prepared at its anchor was not decided, however old, and never is without its record (M6).
+        # An attempt that is still prepared at its anchor is undecided, however old, and cannot be decided without that
+        # record (M6).
         record = OutcomeRecord(ABORTED, Timestamp(0), [])
         self._put_outcome(batch, command.attempt, command.anchor, record)
         self._drop_prepare(batch, command.attempt)
@@ -562,7 +562,7 @@ class RangeState:
             left.end,
             command.right_replicas,
             generation,
-            # Its replicas count from 1. Earlier releases, whose splits are never loose, hand the left's count on.
+            # Its replicas count from 1. Earlier releases, whose splits are never mergeable, pass the left's count on.
             2 if command.loose else left.next_sequence,
             loose=command.loose,
             neighbour=left.neighbour,
@@ -579,7 +579,7 @@ class RangeState:
             batch.put(keys.decision_key(command.right_id, decision.attempt), _encode(decision))
         mine = next((r for r in right.replicas if keys.same_node(r, self.replica_id)), None)
         if mine is None:
-            # A learner, or added after the split from a snapshot of before it: the right half has no replica here.
+            # A learner, or a replica added later from an older snapshot: the right half has no replica here.
             for start, end in keys.replicated_spans(right):
                 batch.delete_range(start, end)
             return Effect(entry.index, entry.term, command, Verdict.APPLIED)
@@ -587,7 +587,7 @@ class RangeState:
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, right=right)
 
     def _put_right(self, batch: WriteBatch, right: RangeDescriptor, mine: ReplicaId) -> None:
-        """What the right half begins with, beside its share of the records (R1, T4)."""
+        """Write the initial state of the right half, apart from its share of the records (R1, T4)."""
         settings = Settings(right, self.outcome_gc_ts, self.gc_threshold, self.closed_ts)
         batch.put(keys.settings_key(right.range_id), _encode(settings))
         applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, self.max_applied_ts)
@@ -597,7 +597,7 @@ class RangeState:
     def _divide_prepare(
         self, batch: WriteBatch, attempt: AttemptId, prepared: Prepared, command: SplitCommand
     ) -> None:
-        """Each half keeps the writes of its keys, same b, same anchor (R1); a half without any, no record (R4)."""
+        """Give each half the writes of its keys, with the same b and anchor (R1). A half without any gets none (R4)."""
         if prepared.is_complete and any(part[-1][0] >= command.cut for part in prepared.parts.values()):
             bound_key = keys.prepare_key(command.right_id, attempt, keys.BOUND_PART)
             batch.put(bound_key, _encode(prepared.record([])))
@@ -637,7 +637,7 @@ class RangeState:
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
     def _on_merge(self, batch: WriteBatch, entry: Entry, command: MergeCommand) -> Effect:
-        """Versions and outcomes are where they belong already: they go by their keys (R2)."""
+        """Merge the right range. Versions and outcomes are stored by key, so they need not move (R2)."""
         left, right = self.descriptor, command.right
         other = RangeState.load(self.engine, right.range_id)
         if other is None or other.freeze is None or other.descriptor != right:
@@ -655,7 +655,7 @@ class RangeState:
             swallowed_max=max(left.swallowed_max, right.swallowed_max, right.range_id),
         )
         self.redescribe(batch, merged)
-        # What scans found there before a split is long out of date.
+        # What was cached for these keys before a split is out of date.
         self.dead.on_writes(right.start, right.end)
         self.pages.on_writes(right.start, right.end)
         self.unweighed_bytes = 0
@@ -693,7 +693,7 @@ class RangeState:
         for examined, (key, value, anchor, attempt) in enumerate(self._outcomes_from(command), 1):
             if attempt_start(AttemptId(attempt)) < command.before:
                 record = _decode_outcome(value)
-                # An unresolved decision stays (M5), and so does what somebody may just have asked about (M7).
+                # An unresolved decision stays (M5), and so does an outcome that may just have been asked for (M7).
                 if not record.participants and record.at < command.before:
                     batch.delete(key)
             if examined >= command.records_max:
@@ -702,9 +702,9 @@ class RangeState:
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=resume, resume_after=after)
 
     def _outcomes_from(self, command: OutcomeGcCommand) -> Iterator[tuple[bytes, bytes, bytes, bytes]]:
-        """(key, value, anchor, attempt) of the outcome records a piece may look at: of those that are too young, one or
-        two of each anchor. Attempts are ordered by their start, so what follows there is younger still; a row that is
-        written all the time has a million of them."""
+        """Yield (key, value, anchor, attempt) of the outcome records that a batch may examine. Only one or two records
+        that are too young are yielded per anchor: attempts are ordered by their start, so the rest are younger still,
+        and a row that is written constantly has a million of them."""
         start, end = keys.outcome_span(command.start, command.end)
         if command.after:
             start = keys.outcome_key(command.start, AttemptId(command.after)) + b"\0"
@@ -716,7 +716,7 @@ class RangeState:
                 yield key, value, anchor, attempt
                 if attempt_start(AttemptId(attempt)) < command.before:
                     continue
-                if anchor == young:  # the second: to step once is cheaper than to seek, to step on is not
+                if anchor == young:  # the second young one: one step is cheaper than a seek, but many are not
                     seek = keys.outcome_span(anchor + b"\0", command.end)[0]
                     break
                 young = anchor
@@ -725,12 +725,12 @@ class RangeState:
     # -- birth, snapshots ----------------------------------------------------------------------------------
 
     def spans(self) -> list[tuple[bytes, bytes]]:
-        """The engine spans that a snapshot of this range carries, beside the applied state."""
+        """The engine spans that a snapshot of this range carries, apart from the applied state."""
         return keys.replicated_spans(self.descriptor)
 
     def pairs(self) -> Iterator[tuple[bytes, bytes]]:
-        """All that replicas must agree on, as it is now, whenever it is read. Settings are encoded anew: each release
-        stores the fields that it knows."""
+        """Return a stable view of everything that replicas must agree on. The settings are encoded again, because each
+        release stores the fields that it knows."""
         own = _encode((self._settings(), self.applied_index, self.applied_term, self.max_applied_ts))
         return chain([(b"", own)], *[self.engine.iterate(start, end) for start, end in self.spans()])
 
@@ -768,7 +768,7 @@ def delete_records(batch: WriteBatch, descriptor: RangeDescriptor) -> None:
 
 
 def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
-    """Delete whatever the engine holds of a range, whole or in pieces."""
+    """Delete whatever the engine holds of a range, including a partial snapshot."""
     settings, absence = engine.get(keys.settings_key(range_id)), read_absence(engine, range_id)
     if settings is not None:
         delete_records(batch, _decode_settings(settings).descriptor)
@@ -780,23 +780,21 @@ def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
 
 
 def put_absence(batch: WriteBatch, range_id: RangeId, absence: UninitializedMarker) -> None:
-    """From this batch on the engine has no state of a replica, and says so."""
+    """Replace a replica's state keys with a marker that says that it is uninitialized."""
     for key in keys.state_keys(range_id):
         batch.delete(key)
     batch.put(keys.absence_key(range_id), _encode(absence))
 
 
 def read_absence(engine: Engine, range_id: RangeId) -> UninitializedMarker | None:
-    """What `put_absence` wrote."""
+    """Return the marker that `put_marker` wrote, if any."""
     value = engine.get(keys.absence_key(range_id))
     return None if value is None else msgspec.msgpack.decode(value, type=UninitializedMarker)
 
 
 def read_settings(data: bytes) -> Settings:
-    """Decode the cold part of a range's state."""
     return _decode_settings(data)
 
 
 def read_applied(data: bytes) -> Applied:
-    """Decode the hot part of a range's state."""
     return _decode_applied(data)

@@ -1,4 +1,4 @@
-"""The key-value API that SQL speaks, implemented by `txndb.txn.coordinator` (and by test fakes).
+"""The key-value API that SQL uses, implemented by `txndb.txn.coordinator` (and by test fakes).
 
 Keys are MVCC user keys (`txndb.encoding.keys`), values are opaque bytes. A scan's `program` is an opaque, deterministic
 filter over a pair's value, evaluated where the rows are: the node compiles it with the `ProgramCompiler` it was given.
@@ -22,12 +22,12 @@ from txndb.storage.mvcc import ScanReducer
 KeyValue = tuple[bytes, bytes]
 Predicate = Callable[[bytes], bool]
 ProgramCompiler = Callable[[bytes], Predicate | ScanReducer]
-"""Compiles a scan's `program` bytes into a predicate over an encoded value, or into what answers a page of them by
-something else; caches inside."""
+"""Compiles a scan's `program` into a predicate over an encoded value, or into a reducer of pages. It has a cache."""
 
 
 class Lock(enum.IntEnum):
-    """What a read locks, from the weakest to the strongest. Snapshots never lock; a `Txn` locks SHARED at least."""
+    """The lock modes of a read, from the weakest to the strongest. Snapshots never lock; a `Txn` locks SHARED at
+    least."""
 
     NONE = 0
     KEY_SHARE = 1
@@ -47,18 +47,18 @@ class LockMark(NamedTuple):
 
 
 class Claim(enum.IntEnum):
-    """What became of a row that one would like to have."""
+    """The result of trying to lock a row without waiting (SKIP LOCKED)."""
 
     TAKEN = 0
-    """Another transaction has it."""
+    """Another transaction has locked the row."""
     CHANGED = 1
-    """Locked, and not what it was."""
+    """The row is locked now, but has changed since it was read."""
     OWN = 2
-    """Locked, and as it was."""
+    """The row is locked now, and is unchanged."""
 
 
 class ReadView(Protocol):
-    """What can be read from, by a snapshot or inside a read-write transaction (own writes overlaid)."""
+    """The read interface of a snapshot, and of a read-write transaction, which sees its own writes."""
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         """Values at `keys`, in their order; a snapshot ignores `lock`."""
@@ -77,11 +77,11 @@ class ReadView(Protocol):
         `limit` pairs in all when it is not 0. In a transaction the whole span read is locked SHARED, and with
         an exclusive `lock` each returned key is locked in that mode as well (rule K2).
 
-        A program that digests gives one pair a page, with an empty key; it has no `limit`, and goes forward."""
+        A program that reduces rows yields one pair per page, with an empty key. It scans forward, without a `limit`."""
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
-        """Whether a program that digests may run over [start, end): all members must know such programs, and the own
-        writes, which no leaseholder knows, must lie elsewhere."""
+        """Whether a program that reduces rows may run over [start, end). All members must know such programs, and the
+        transaction's buffered writes, which no leaseholder knows, must lie elsewhere."""
 
 
 class Snapshot(ReadView, Protocol):
@@ -97,36 +97,36 @@ class Snapshot(ReadView, Protocol):
 
 
 class Validity(Protocol):
-    """When a transaction may commit; the end may move while it runs (rule D3)."""
+    """The interval in which a transaction may commit. Its end may move while the transaction runs (rule D3)."""
 
     @property
     def not_before(self) -> Timestamp:
-        """Its timestamp is not below this one."""
+        """The lowest permitted commit timestamp."""
 
     @property
     def not_after(self) -> Timestamp:
-        """Nor above this one."""
+        """The highest permitted commit timestamp."""
 
 
 class Txn(ReadView, Protocol):
     """One attempt of a read-write transaction. Writes are buffered here until `commit`."""
 
     lock_wait_us: int
-    """A request for locks waits this long, then fails with `LockTimeoutError` (55P03); 0: no bound."""
+    """A request for locks waits this long, then fails with `LockTimeoutError` (55P03); 0: no limit."""
     patient: bool
-    """READ COMMITTED: it waits for others of its kind and wounds none of them. Not set after a request."""
+    """READ COMMITTED: wait for other such transactions instead of wounding them. Not to be set after a request."""
     asking: int
-    """The number of its request for locks that is not answered yet; 0: none."""
+    """The number of its unanswered lock request, or 0 if there is none."""
     newest_locked: Timestamp
     """The newest version that `get` and `claim` have found."""
 
     @property
     def attempt(self) -> bytes:
-        """What lock tables know it by."""
+        """The id by which lock tables know the attempt."""
 
     @property
     def sealed(self) -> bool:
-        """Whether what decides was sent: from then on only the recorded outcome counts (rule M7)."""
+        """Whether the 1PC or the decision was sent. From then on, only the recorded outcome counts (rule M7)."""
 
     @property
     def start(self) -> Timestamp:
@@ -134,7 +134,7 @@ class Txn(ReadView, Protocol):
 
     @property
     def age(self) -> tuple[Timestamp, bytes]:
-        """(first start timestamp, id): kept over retries, orders wound-wait (rule K3)."""
+        """(first start timestamp, id): it survives retries, and orders wound-wait (rule K3)."""
 
     @property
     def newest(self) -> Timestamp:
@@ -147,14 +147,15 @@ class Txn(ReadView, Protocol):
         """Buffer a deletion."""
 
     def glance(self, *, at_once: bool = False) -> Snapshot:
-        """A view of the present that locks nothing: as of its first read, or `at_once`, which the commit follows."""
+        """Return a view of current data that takes no locks. Its timestamp is fixed by its first read or, with
+        `at_once`, immediately, and then the commit is ordered after it."""
 
     def follow(self, seen: Timestamp) -> None:
-        """Commit above this time: something was decided by what a glance saw then."""
+        """Commit above this timestamp, because an unlocked read at it influenced the transaction."""
 
     async def claim(self, keys: Sequence[bytes], lock: Lock, since: Timestamp) -> list[Claim]:
-        """Lock those keys on which no running transaction has a conflicting lock, and tell for each whether it has
-        changed since a glance at that time."""
+        """Lock the keys on which no running transaction has a conflicting lock, and report for each whether it has
+        changed since an unlocked read at `since`."""
 
     def without_waiting(self) -> AbstractContextManager[None]:
         """A context in which requests fail with 55P03 instead of waiting for a running transaction or wounding it."""
@@ -166,28 +167,28 @@ class Txn(ReadView, Protocol):
         """Lock [start, end) EXCLUSIVE without reading it; from cluster version 2 on."""
 
     async def own(self, start: bytes, end: bytes) -> bool:
-        """Prepare to write in [start, end) with `ingest`; False where some members cannot do that."""
+        """Prepare to write in [start, end) with `ingest`. Returns False if some members do not support that."""
 
     async def ingest(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """Write at once, for good, in spans that are owned and that nobody else reads yet: a rollback leaves it there,
-        for whoever collects garbage."""
+        """Write immediately and permanently, in spans that were prepared for it and that no other transaction reads
+        yet. A rollback leaves the data for garbage collection."""
 
     def savepoint(self) -> int:
-        """A mark in the write buffer."""
+        """Return a mark in the write buffer."""
 
     def rollback_to(self, savepoint: int) -> None:
         """Undo buffered writes after the mark; locks are kept (rule K2). `RetryError` if the attempt is known to have
         lost one (rule K7)."""
 
     def lock_mark(self) -> LockMark:
-        """A mark among its locks."""
+        """Return a mark in the sequence of its locks."""
 
     async def loosen(self, mark: LockMark) -> None:
-        """After `rollback_to`: keys locked EXCLUSIVE since the mark stay SHARED, as they were read (K7). A patient
-        transaction releases every lock that it has taken since (K2)."""
+        """After `rollback_to`, downgrade keys locked EXCLUSIVE since the mark to SHARED, as they were read (K7). At
+        READ COMMITTED, release every lock taken since the mark (K2)."""
 
     def commit_within(self, validity: Validity) -> None:
-        """Require that the commit timestamp lies within these bounds (rule D1). They are looked at when it is final: a
+        """Require that the commit timestamp lies within these bounds (rule D1). They are checked when it is final, as a
         commit may last long."""
 
     async def check(self) -> None:
@@ -202,15 +203,15 @@ class Txn(ReadView, Protocol):
 
 
 class KV(Protocol):
-    """A node's door to the key space."""
+    """A node's interface to the key space."""
 
     @property
     def limits(self) -> NodeLimits:
-        """The node's bounds on transactions."""
+        """The node's limits on transactions."""
 
     @property
     def version_in_use(self) -> int:
-        """The cluster's version: what all members' programs understand."""
+        """The cluster version, which all members understand."""
 
     def begin(self, age: tuple[Timestamp, bytes] | None = None) -> Txn:
         """Start an attempt; `age` is given when a transaction is replayed."""

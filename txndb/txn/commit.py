@@ -28,7 +28,7 @@ BACKGROUND_TIMEOUT_US = 600_000_000
 
 
 class _Decided(Exception):
-    """A prepare found that the attempt has its outcome."""
+    """A prepare found that the attempt already has an outcome."""
 
     def __init__(self, outcome: api.Outcome) -> None:
         super().__init__()
@@ -44,7 +44,7 @@ class Commit:
         self._sender = gateway.sender
         self._writes = txn.writes
         self._keys: Sequence[bytes] = ()
-        """What it writes, ascending."""
+        """The keys that the attempt writes, ascending."""
         self._anchor = b""
         self._prepared: list[recovery.SpanPair] = []
         self._asked: list[recovery.SpanPair] = []
@@ -54,11 +54,11 @@ class Commit:
 
     @property
     def _deadline_us(self) -> int:
-        """When the request that is sent now has failed. The commit itself has no bound: a large one takes minutes."""
+        """The deadline of a request sent now. The commit itself has no limit, as a large one takes minutes."""
         return self._sender.deadline_us()
 
     async def run(self) -> Timestamp:
-        """The whole story; every path ends the attempt."""
+        """Run the commit. Every path ends the attempt."""
         txn = self._txn
         try:
             must_be_bounded(self._gateway)
@@ -85,12 +85,12 @@ class Commit:
         return self._conclude(outcome)
 
     def _candidate(self) -> Timestamp:
-        """Above what was read here: ranges know of their own versions only (T5)."""
+        """Propose a timestamp above everything that was read: each range knows only its own versions (T5)."""
         clock = self._gateway.clock
         return max(clock.latest(), clock.now(), Timestamp(self._txn.newest + 1), self._txn.not_before)
 
     def _conclude(self, outcome: api.Outcome) -> Timestamp:
-        """The recorded outcome, and nothing else, is what the caller learns (M7)."""
+        """Report the recorded outcome, and nothing else, to the caller (M7)."""
         txn = self._txn
         txn.over = True
         if outcome.status == api.COMMITTED:
@@ -105,13 +105,13 @@ class Commit:
             if self._prepared:
                 txn.finishing = self._gateway.spawn(self._abort(), "abort")
             error = txn.dead("it was aborted while its commit was under way")
-            if self._cancelled:  # whoever is told to try again would do so
+            if self._cancelled:  # a retry error would make the cancelled caller retry
                 raise asyncio.CancelledError from error
             raise error
         raise OutcomeUnknownError("the outcome of the commit is no longer recorded")
 
     async def _give_up(self) -> None:
-        """Nothing irrevocable was sent: release, or abort what was prepared."""
+        """Release the locks, or abort what was prepared. Nothing irrevocable was sent."""
         if not self._asked:
             await self._txn.rollback()
             return
@@ -121,7 +121,7 @@ class Commit:
     # -- one phase -----------------------------------------------------------------------------------------
 
     async def _one_phase(self) -> api.Outcome | None:
-        """All locks, read and write, in one range (M2). None: they are not, or no longer, or too many."""
+        """Commit in one phase if all locks lie in one range (M2). Returns None if they do not, or are too many."""
         txn = self._txn
         if len(txn.spans) > CHECKED_LOCKS_MAX or txn.passed:
             return None
@@ -155,7 +155,7 @@ class Commit:
         return True
 
     async def _decided(self, request: api.OnePhase | api.Decide, *, one_phase: bool) -> api.Outcome | None:
-        """Send what decides, until there is an outcome (M7). A cancellation from here on only shortens nothing."""
+        """Send the 1PC or the decision until there is an outcome (M7). A cancellation no longer cuts this short."""
         sending = Sending()
         while True:
             try:
@@ -183,11 +183,12 @@ class Commit:
                 and isinstance(response, api.Wounded)
                 and not sending.ambiguous
             ):
-                raise self._txn.dead(response.reason)  # refused, and what refuses it stays so (M5, M6)
+                raise self._txn.dead(response.reason)  # it was refused, and the reason is permanent (M5, M6)
             return outcome
 
     async def _ask_whatever_comes(self) -> api.Outcome:
-        """No cancel answers "aborted" once what decides was sent; only the end of the node ends the asking (M7)."""
+        """Ask for the outcome, deferring cancellation, which must not report an abort now. Only the node's shutdown
+        ends the wait (M7)."""
         caller = asyncio.current_task()
         asking = self._gateway.spawn(self._ask(), "ask outcome")
         while True:
@@ -234,7 +235,7 @@ class Commit:
         return outcome
 
     async def _prepare_all(self) -> list[Timestamp]:
-        """Prepare at every participant in parallel; a range that moved is grouped anew (R5)."""
+        """Prepare at every participant in parallel. The keys of a range that moved are grouped again (R5)."""
         bounds: list[Timestamp] = []
         todo = self._keys
         candidate = self._candidate()
@@ -251,7 +252,7 @@ class Commit:
         return await self._bound_all(candidate) if staged else bounds
 
     async def _bound_all(self, candidate: Timestamp) -> list[Timestamp]:
-        """All parts are staged: fix the bound at every participant, last, so that readers wait for a moment (M3)."""
+        """Fix the bound at every participant after all parts are staged, so that readers wait only briefly (M3)."""
         ranges: dict[RangeId, list[recovery.SpanPair]] = {}
         for span in self._prepared:
             descriptor = await self._sender.route(span[0], self._deadline_us)
@@ -262,7 +263,7 @@ class Commit:
         return [bound for bounds in found for bound in bounds]
 
     async def _bound(self, spans: list[recovery.SpanPair], candidate: Timestamp) -> list[Timestamp]:
-        """Those fixed where the parts of one range lie."""
+        """Fix and return the bounds wherever the parts of one range now lie."""
         bounds: list[Timestamp] = []
 
         async def ask(key: bytes) -> recovery.SpanPair | None:
@@ -286,7 +287,7 @@ class Commit:
         bounds: list[Timestamp],
         staged: bool,
     ) -> Sequence[bytes]:
-        """Prepare one range, part by part; the keys that are elsewhere by now."""
+        """Prepare one range, part by part, and return the keys that have moved to another range."""
         for part in self._parts(keys):
             self._asked.append((part[0], part[-1]))
             bound = await self._prepare(descriptor, part, candidate, staged)
@@ -297,8 +298,8 @@ class Commit:
         return []
 
     def _parts(self, keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-        """Keys in pieces whose writes fit one entry. Each is cut when its turn comes: of a large transaction all would
-        be a long step."""
+        """Yield parts of the keys whose writes fit one log entry. They are cut lazily, because cutting a whole large
+        transaction would block the loop."""
         for first in range(0, len(keys), ENTRY_WRITES_MAX):
             part = keys[first : first + ENTRY_WRITES_MAX]
             values = filter(None, map(self._writes.__getitem__, part))
@@ -341,10 +342,10 @@ class Commit:
         raise self._unprepared(response)
 
     def _unprepared(self, response: api.Response) -> Exception:
-        """The error for an answer that is no bound."""
+        """Return the error for a response that carries no bound."""
         if isinstance(response, api.Outcome):
             if response.status == api.COMMITTED:
-                return _Decided(response)  # in one phase, by a message that came again after its answer
+                return _Decided(response)  # a duplicate of its 1PC request committed it
             return self._txn.dead("it was aborted by recovery")
         return self._txn.lost(response)
 
@@ -354,7 +355,7 @@ class Commit:
         spans, writes = self._txn.spans, self._writes
         for first in range(0, len(spans), CHECKED_LOCKS_MAX):
             if first:
-                await asyncio.sleep(0)  # a bulk load has hundreds of thousands, all of them written
+                await asyncio.sleep(0)  # a bulk load has hundreds of thousands of locks
             part = spans[first : first + CHECKED_LOCKS_MAX]
             todo += [(s, e, t) for s, e, t in part if e is not None or s not in writes]
         while todo:

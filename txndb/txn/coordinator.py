@@ -3,7 +3,7 @@
 Corbett et al., "Spanner" (OSDI 2012), §4.1–4.2; Gray and Lamport, "Consensus on Transaction Commit" (2006) for 2PC over
 replicated participants. Rules K1, K2, K4, K7, M1–M5, M7, R5, T5, T6 and D1 are followed here.
 
-One story, told in plain `async def`: an attempt reads under locks, buffers its writes, and at commit locks what it will
+An attempt reads under locks, buffers its writes, and at commit locks what it will
 write, prepares or commits in one phase, validates what it only read at the final c, decides at the anchor, and resolves
 in the background.
 
@@ -52,32 +52,32 @@ from txndb.txn.unlocking import Locks, pop_after, spans_to_release
 from txndb.versions import Since
 
 ENDING_S: Final = 0.2
-"""A transaction that looks for free rows waits so long at most for the locks of those that have ended."""
+"""The longest that SKIP LOCKED waits for ended transactions to release their locks."""
 TOGETHER_US: Final = 20_000
-"""A patient transaction waits so long for several keys to be free at once. Then it takes them in halves: others do not
-queue behind it, so that moment may never come."""
+"""How long a READ COMMITTED transaction waits for several keys to be free at once. Then it locks them in halves: other
+transactions do not queue behind it, so that moment may never come."""
 FOREVER = Timestamp((1 << 63) - 1)
 BACKGROUND_TIMEOUT_US = 600_000_000
 
 Read = Callable[[bytes, api.SnapshotGet | api.SnapshotScan, int], Awaitable[api.Response]]
-"""As `Sender.send`."""
+"""A function with the signature of `Sender.send`."""
 
 
 class Reads:
-    """What snapshots and transactions share: taking keys and spans apart by range."""
+    """The base of snapshots and transactions, which groups keys and spans by range."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
         self._sender = gateway.sender
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
-        """Whether a program that digests may run there."""
+        """Whether a program that reduces rows may run over this span."""
         return self._gateway.version_in_use >= Since.PUSHDOWN
 
     def _refiltered(
         self, error: TxndbError, pages: AsyncIterator[list[KeyValue]], program: bytes, limit: int
     ) -> AsyncIterator[list[KeyValue]]:
-        """The rest of a scan whose program has failed; any other error is raised."""
+        """Continue a scan whose program has failed, filtering at the gateway. Any other error is raised."""
         if not program or not may_be_the_programs(error):
             raise error
         return refiltered(pages, self._gateway.compile_program(program), limit)
@@ -96,7 +96,7 @@ class Reads:
                 groups.setdefault(descriptor.range_id, (descriptor, []))[1].extend(page)
                 continue
             for key in page:
-                if not descriptor.start <= key < descriptor.end:  # mostly as the key before
+                if not descriptor.start <= key < descriptor.end:  # usually the range of the previous key
                     descriptor = await self._sender.route(key, deadline_us)
                 groups.setdefault(descriptor.range_id, (descriptor, []))[1].append(key)
         return list(groups.values())
@@ -207,9 +207,7 @@ class SnapshotReads(Reads):
                     if left <= 0:
                         return
             if start < end:
-                await asyncio.sleep(
-                    0
-                )  # a local page suspends nobody: let others run between two, found or not
+                await asyncio.sleep(0)  # a local page never suspends, so yield between pages, even empty ones
 
 
 async def route_end(
@@ -227,7 +225,7 @@ async def route_end(
 def advance(
     start: bytes, end: bytes, low: bytes, high: bytes, resume: bytes, reverse: bool
 ) -> tuple[bytes, bytes]:
-    """What is left of [start, end) after a page of [low, high) that stopped at `resume` (b"": it did not)."""
+    """Return the rest of [start, end) after a page of [low, high) that stopped at `resume` (b"": it did not)."""
     if reverse:
         return start, (resume or low)
     return (resume or high), end
@@ -258,13 +256,14 @@ class Transaction(Reads):
         """By range id: (generation, token) as last found; the truth is in `spans` (K1)."""
         self.spans: list[tuple[bytes, bytes | None, Token]] = []
         self._unanswered: dict[bytes, None] = {}
-        """Keys of requests for locks that were given up: they may be granted yet, under a token nobody knows."""
+        """The keys of abandoned lock requests, which may still be granted under a token that the gateway never
+        learns."""
         self._exclusive: Locks = {}
-        """The keys known to be locked EXCLUSIVE. Not a set: the collector of garbage would look through it."""
+        """The keys known to be locked EXCLUSIVE. Not a set, which Python's garbage collector would scan."""
         self.writes: dict[bytes, bytes | None] = {}
         self._write_bytes = 0
         self._undo: list[tuple[bytes, bytes | None, bool]] | None = None
-        """What the buffer held before each write, from the first savepoint on."""
+        """The buffer's previous content for each write, from the first savepoint on."""
         self._order = KeyOrder()
         """The keys of `writes`, and some that a savepoint took back."""
         self.newest = Timestamp(0)
@@ -278,7 +277,7 @@ class Transaction(Reads):
         self.over = False
         self.finishing: asyncio.Task[Any] | None = None
         self.lock_wait_us = gateway.limits.lock_wait_us
-        """How long a request waits for its locks; 0: no bound."""
+        """How long a request waits for its locks; 0: no limit."""
         self.patient = False
         self.asking = 0
         self.newest_locked = Timestamp(0)
@@ -286,7 +285,7 @@ class Transaction(Reads):
         self._is_replay = age is not None
         self._requests = 0
         self._shared: Locks = {}
-        """What a patient transaction has locked SHARED."""
+        """The keys and spans that a READ COMMITTED transaction has locked SHARED."""
         self._wait_policy = api.BLOCK
         gateway.register(self)
 
@@ -299,7 +298,7 @@ class Transaction(Reads):
 
     @property
     def age(self) -> tuple[Timestamp, bytes]:
-        """(first start timestamp, id), kept over retries (K3)."""
+        """(first start timestamp, id), unchanged across retries (K3)."""
         return self._age
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -325,7 +324,7 @@ class Transaction(Reads):
         self.writes[key] = value
 
     async def written(self) -> Sequence[bytes]:
-        """The keys written, ascending; others run meanwhile."""
+        """Return the written keys, ascending. This yields to other tasks while it sorts."""
         writes = self.writes
         if len(writes) < RUN_KEYS:
             return sorted(writes)
@@ -337,7 +336,7 @@ class Transaction(Reads):
         return tuple(keys)
 
     def savepoint(self) -> int:
-        """A mark in the write buffer."""
+        """Return a mark in the write buffer."""
         if self._undo is None:
             self._undo = []
         return len(self._undo)
@@ -354,11 +353,11 @@ class Transaction(Reads):
                 del self.writes[key]
 
     def lock_mark(self) -> LockMark:
-        """A mark among its locks."""
+        """Return a mark in the sequence of its locks."""
         return LockMark(len(self._exclusive), len(self._shared), len(self.spans))
 
     async def loosen(self, mark: LockMark) -> None:
-        """Keys locked EXCLUSIVE since the mark stay SHARED. A patient transaction releases all it has locked since."""
+        """Downgrade keys locked EXCLUSIVE since the mark to SHARED. At READ COMMITTED, release all locks since then."""
         if self._gateway.version_in_use < Since.LOCK_DOWNGRADES:
             return
         undone = {
@@ -372,7 +371,7 @@ class Transaction(Reads):
                 for mode, kept in ((EXCLUSIVE, self._exclusive), (SHARED, self._shared)):
                     await self._loosen(spans_to_release(undone[mode], kept), mode)
         except BaseException:
-            self.dead("a rollback to a savepoint was cut short")  # it might free what is locked anew
+            self.dead("a rollback to a savepoint was cut short")  # it might free locks taken later
             raise
         if self.patient:
             del self.spans[mark.spans :]
@@ -412,7 +411,7 @@ class Transaction(Reads):
             self._wait_policy, self.lock_wait_us = before
 
     def commit_within(self, validity: Validity) -> None:
-        """Require that c lies within a catalogue lease (D1), whose end moves while it is renewed (D3)."""
+        """Require that c lies within a catalog lease (D1), whose end moves while it is renewed (D3)."""
         self.not_before = max(self.not_before, validity.not_before)
         self._validity = validity
 
@@ -422,12 +421,13 @@ class Transaction(Reads):
         return FOREVER if self._validity is None else self._validity.not_after
 
     def free_commit(self, not_before: Timestamp) -> None:
-        """A DDL holds the catalogue exclusively: its own lease no longer bounds it (D2); only `not_before` does."""
+        """Let a DDL, which holds the catalog exclusively, commit beyond its own lease (D2). Only `not_before`
+        applies."""
         self.not_before = not_before
         self._validity = None
 
     def on_wound(self, reason: str, key: bytes = b"", winner: bytes = b"") -> None:
-        """A wound notice arrived; the next request fails at once, unless what decides was sent already (M7)."""
+        """Record a wound notice. The next request fails at once, unless the attempt is sealed (M7)."""
         if not self.over and not self.sealed and not self._wound:
             self._wound, self._wound_key, self._winner = reason, key, winner
 
@@ -437,7 +437,7 @@ class Transaction(Reads):
         return bool(self._wound)
 
     def seal(self) -> None:
-        """What decides is about to be sent: from here on only the recorded outcome counts (M7)."""
+        """Note that the 1PC or the decision is about to be sent. From now on only the recorded outcome counts (M7)."""
         self._must_live()
         self.sealed = True
 
@@ -469,7 +469,7 @@ class Transaction(Reads):
                 await self._lock_points(missing, Lock.EXCLUSIVE, None)
 
     def glance(self, *, at_once: bool = False) -> UnlockedRead:
-        """A view of the present without locks."""
+        """Return a view of current data that takes no locks."""
         made = UnlockedRead(self._gateway, self)
         if at_once:
             self._must_live()
@@ -477,13 +477,13 @@ class Transaction(Reads):
         return made
 
     def follow(self, seen: Timestamp) -> None:
-        """Commit above a glance's time."""
+        """Commit above this timestamp."""
         if seen > self.newest:
             self.newest = seen
 
     async def claim(self, keys: Sequence[bytes], lock: Lock, since: Timestamp) -> list[Claim]:
-        """Lock what is free, and say what of it has changed since a glance. What ended here before is waited for: its
-        client was told so, and its locks are not to be taken for somebody's."""
+        """Lock the free keys, and report which have changed since an unlocked read. This first waits for transactions
+        that have ended on this node: their clients know that, so their locks must not count as taken."""
         if ending := self._gateway.finishing():
             await asyncio.wait(ending, timeout=ENDING_S)
         if self._gateway.version_in_use < Since.WAIT_POLICIES:
@@ -498,7 +498,7 @@ class Transaction(Reads):
         return [min(claims[key], claims.get(tie_of(key), Claim.OWN)) for key in keys]
 
     async def _claim_ties(self, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
-        """FOR KEY SHARE. The rows stay unlocked, so it takes a second look to know that they are unchanged."""
+        """Lock for FOR KEY SHARE. The rows stay unlocked, so a second read checks that they are unchanged."""
         claims = await self.claim([tie_of(key) for key in keys], Lock.SHARED, since)
         then = await UnlockedRead(self._gateway, self, since).get(keys)
         now = await self.glance(at_once=True).get(keys)
@@ -528,7 +528,7 @@ class Transaction(Reads):
     async def _lock_free_keys(
         self, descriptor: RangeDescriptor, keys: list[bytes], mode: int
     ) -> api.Values | None:
-        """One request with SKIP_LOCKED, as well as the cluster's version can say that. None: the range has moved."""
+        """Send one request with SKIP_LOCKED, as far as the cluster version allows. Returns None if the range moved."""
         self._must_live()
         version = self._gateway.version_in_use
         asked, wait_us, policy = mode, self.lock_wait_us, api.BLOCK
@@ -563,7 +563,7 @@ class Transaction(Reads):
     async def _lock_points(
         self, keys: list[bytes], lock: Lock, values: dict[bytes, bytes | None] | None
     ) -> None:
-        """Page by page: one request for all keys of a bulk load would keep its leaseholder from its heartbeats."""
+        """Lock keys page by page: one request for a whole bulk load would delay its leaseholder's heartbeats."""
         deadline_us = self._sender.deadline_us()
         wanted = list(dict.fromkeys(keys))
         if lock is Lock.UPDATE:
@@ -601,7 +601,7 @@ class Transaction(Reads):
                     continue
                 if not isinstance(response, api.Values):
                     raise self.lost(response)
-                # What is only written is checked when it is prepared: two of the keys tell where there are locks.
+                # Keys that are only written are checked at prepare, so two of them suffice to locate the locks.
                 held = rows if values is not None else {part[0]: None, part[-1]: None}
                 self._remember(descriptor, response.token, [(key, None) for key in held])
                 self._note(part, mode)
@@ -617,7 +617,7 @@ class Transaction(Reads):
             self._shared.update(dict.fromkeys(locks))
 
     def _found(self, version: Timestamp) -> None:
-        """The newest version among some points that were locked."""
+        """Record the newest version among some keys that were locked."""
         if version > self.newest_locked:
             self.newest_locked = version
             self.follow(version)
@@ -647,7 +647,7 @@ class Transaction(Reads):
             start = high
 
     async def ingest(self, writes: Sequence[api.Write]) -> None:
-        """Write at once what nobody else can see. It commits above that (T5)."""
+        """Immediately write keys that no other transaction can see. The commit is ordered after that (T5)."""
         self._must_live()
         must_be_bounded(self._gateway)
         at = (
@@ -678,7 +678,7 @@ class Transaction(Reads):
     async def _ask_for_locks(
         self, key: bytes, request: api.Get | api.Scan | api.LockSpan, deadline_us: int
     ) -> api.Response:
-        """Send a request for locks; whoever gives it up leaves it in the leaseholder's queue, or with its locks."""
+        """Send a lock request. If it is abandoned, it may stay in the leaseholder's queue or be granted."""
         self.asking = self._requests = self._requests + 1
         try:
             return await self._sender.send(key, request, deadline_us)
@@ -754,9 +754,9 @@ class Transaction(Reads):
     def _remember_page(
         self, descriptor: RangeDescriptor, page: api.Rows, covered: KeyValue, request: api.Scan
     ) -> None:
-        """Record what a scan has locked. Of a page that was passed, that is only the rows."""
+        """Record what a scan has locked. For a page that was scanned optimistically, that is only the rows."""
         self.follow(page.newest)
-        if request.mode == EXCLUSIVE:  # of the same entry as the span, and lost only with it (K1)
+        if request.mode == EXCLUSIVE:  # they share the span's entry, and are lost only with it (K1)
             self._note([key for key, _ in page.rows], EXCLUSIVE)
         if not page.passed:
             self._remember(descriptor, page.token, [covered])
@@ -771,13 +771,13 @@ class Transaction(Reads):
             self._unanswered[covered[0]] = None
 
     async def validate_passed(self, at: Timestamp) -> None:
-        """Raise `RetryError` if a page that was passed has another row to choose at this time."""
+        """Raise `RetryError` if an optimistically scanned page has another matching row at this timestamp."""
         for page in self.passed:
             if not await optimistic_scan.is_unchanged(self._sender, self.attempt, page, at):
                 raise self.dead("another transaction wrote a row that it would have chosen", page.start)
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
-        """Own writes are laid over rows, and there are none."""
+        """Allow pushdown only without buffered writes in the span, because those must be overlaid on rows."""
         return super().can_push_down(start, end) and not self.buffered(start, end)
 
     def buffered(self, low: bytes, high: bytes) -> list[bytes]:
@@ -835,7 +835,7 @@ class Transaction(Reads):
             raise self.dead(self._wound)
 
     def dead(self, reason: str, key: bytes = b"", winner: bytes = b"") -> RetryError:
-        """The attempt lost; K7: everything after this fails alike, with the first reason."""
+        """Mark the attempt as dead and return its error. Everything after this fails with the first reason (K7)."""
         if not self._wound:
             self._wound, self._wound_key, self._winner = reason, key, winner
         detail = f"Reason: {self._wound}."
@@ -857,7 +857,7 @@ class Transaction(Reads):
     async def by_token(
         self, spans: Sequence[tuple[bytes, bytes | None, Token]], deadline_us: int
     ) -> list[tuple[RangeDescriptor, Token, list[api.Span]]]:
-        """Clip spans at the borders of the present ranges and group them by (range, token)."""
+        """Clip spans at the boundaries of the current ranges and group them by (range, token)."""
         groups: dict[tuple[int, Token], tuple[RangeDescriptor, Token, list[api.Span]]] = {}
         descriptor: RangeDescriptor | None = None
         for count, (start, end, token) in enumerate(spans, 1):
@@ -865,7 +865,9 @@ class Transaction(Reads):
                 await asyncio.sleep(0)
             at = start
             while True:
-                if descriptor is None or not descriptor.contains(at):  # mostly as the span before
+                if descriptor is None or not descriptor.contains(
+                    at
+                ):  # usually the range of the previous span
                     descriptor = await self._sender.route(at, deadline_us)
                 group = groups.setdefault((descriptor.range_id, token), (descriptor, token, []))[2]
                 if end is None or end <= descriptor.end:
@@ -890,8 +892,8 @@ class Transaction(Reads):
             await self.validate_passed(self.glance()._fix())
 
     async def validate(self, token: Token, spans: list[api.Span], at: Timestamp, deadline_us: int) -> bool:
-        """Have one range check, page by page, that it holds these locks yet, and that nobody writes there up to `at`
-        (M4); False: some of them are elsewhere by now. Raises if one was lost."""
+        """Have one range check, page by page, that it still holds these locks, and that nothing is written there up to
+        `at` (M4). Returns False if some have moved to another range, and raises if one was lost."""
         for first in range(0, len(spans), CHECKED_LOCKS_MAX):
             if first:
                 await asyncio.sleep(0)
@@ -925,8 +927,8 @@ class Transaction(Reads):
             self._gateway.unregister(self)
 
     async def release(self, written: Sequence[bytes] = ()) -> None:
-        """Release every lock; `written`, sorted: ranges of these keys end the attempt otherwise. Raises
-        `UnavailableError` where one does not answer, when the others have."""
+        """Release every lock, except in ranges of the sorted `written` keys, where a resolve ends the attempt. If a
+        range does not answer, `UnavailableError` is raised after the others have."""
         deadline_us = self._sender.deadline_us()
         held: list[tuple[bytes, Token]] = []
         for descriptor, token, spans in await self.by_token(self.spans, deadline_us):
@@ -948,7 +950,7 @@ class Transaction(Reads):
         if not (self.spans or self.writes or self.passed):
             if (
                 self._gateway.clock.latest() > self.not_after
-            ):  # what it bound may have been changed since (D1)
+            ):  # the catalog objects that it bound may have changed since (D1)
                 raise self.dead("its catalogue lease ended before its commit timestamp")
             self.over = True
             self._gateway.unregister(self)
@@ -961,24 +963,23 @@ class Transaction(Reads):
 
 
 class UnlockedRead(SnapshotReads):
-    """The present, with a transaction's own writes over it, and without a lock: what is seen may change at any time."""
+    """A view of current data with a transaction's own writes overlaid. It takes no locks, so the data may change."""
 
     def __init__(self, gateway: Gateway, txn: Transaction, at: Timestamp | None = None) -> None:
         super().__init__(gateway, at)
         self._txn = txn
 
     def _fix(self) -> Timestamp:
-        """Not below what the transaction knows of, whatever the clock says (T5)."""
+        """Fix the timestamp, not below the newest version that the transaction has seen, whatever the clock says
+        (T5)."""
         if self._at is None:
             self._at = max(super()._fix(), self._txn.newest)
         return self._at
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
-        """Own writes are laid over rows, and there are none."""
         return self._txn.can_push_down(start, end)
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
-        """Values at `keys`."""
         writes = self._txn.writes
         return [writes.get(k, v) for k, v in zip(keys, await super().get(keys), strict=True)]
 
@@ -992,7 +993,6 @@ class UnlockedRead(SnapshotReads):
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        """Pairs in [start, end)."""
         own = self._txn.buffered(start, end)
         if not own:
             async for rows in super().scan(start, end, limit=limit, reverse=reverse, program=program):

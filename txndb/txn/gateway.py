@@ -1,4 +1,4 @@
-"""What coordinators of one node share, and what a commit needs of its attempt."""
+"""The interfaces between a node, the coordinators of its transactions, and their commits."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ class Attempt(Protocol):
     not_before: Timestamp
     over: bool
     passed: list[PassedPage]
-    """What it has read without a lock on the span."""
+    """The pages that it has read without a lock on the span."""
     sealed: bool
-    """Whether what decides was sent."""
+    """Whether the 1PC or the decision was sent."""
     finishing: asyncio.Task[Any] | None
-    """It has ended, and this frees its locks."""
+    """The task that releases its locks after it has ended."""
 
     @property
     def not_after(self) -> Timestamp:
@@ -44,7 +44,7 @@ class Attempt(Protocol):
         """A wound notice arrived."""
 
     def seal(self) -> None:
-        """What decides is about to be sent; raises `RetryError` if the attempt has lost."""
+        """Note that the 1PC or the decision is about to be sent. Raises `RetryError` if the attempt is dead."""
 
     async def written(self) -> Sequence[bytes]:
         """The keys of `writes`, ascending."""
@@ -56,18 +56,18 @@ class Attempt(Protocol):
         """Drop the attempt and its locks."""
 
     async def release(self, written: Sequence[bytes] = ()) -> None:
-        """Release every lock; `written`, sorted: ranges of these keys end the attempt otherwise."""
+        """Release every lock, except in ranges of the sorted `written` keys, where a resolve ends the attempt."""
 
     async def by_token(
         self, spans: Sequence[tuple[bytes, bytes | None, Token]], deadline_us: int
     ) -> list[tuple[RangeDescriptor, Token, list[api.Span]]]:
-        """Clip spans at the borders of the present ranges and group them by (range, token)."""
+        """Clip spans at the boundaries of the current ranges and group them by (range, token)."""
 
     async def validate(self, token: Token, spans: list[api.Span], at: Timestamp, deadline_us: int) -> bool:
-        """Have one range check these locks (M4); False: some are elsewhere by now. Raises if one was lost."""
+        """Have one range check these locks (M4). Returns False if some have moved, and raises if one was lost."""
 
     async def validate_passed(self, at: Timestamp) -> None:
-        """Raise `RetryError` if a page that was passed has another row to choose at this time."""
+        """Raise `RetryError` if an optimistically scanned page has another matching row at this timestamp."""
 
     async def by_range(
         self, keys: Sequence[bytes], deadline_us: int
@@ -85,7 +85,7 @@ class Attempt(Protocol):
 
 
 class Gateway(Protocol):
-    """What coordinators of one node share."""
+    """The part of a node that the coordinators of its transactions share."""
 
     node: NodeId
     incarnation: int
@@ -103,13 +103,13 @@ class Gateway(Protocol):
         """A number no attempt of this incarnation had at the same timestamp."""
 
     def register(self, txn: Attempt) -> None:
-        """The attempt lives: the gateway says so when asked (K5), and passes wound notices on."""
+        """Register a live attempt: the gateway confirms it when asked (K5), and passes wound notices on."""
 
     def unregister(self, txn: Attempt) -> None:
-        """The attempt is over, every participant resolved or released."""
+        """Forget an attempt once every participant has resolved or released it."""
 
     def finishing(self) -> list[asyncio.Task[Any]]:
-        """What frees the locks of attempts that have ended here."""
+        """Return the tasks that release the locks of attempts that have ended on this node."""
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run in the background, owned by the node."""

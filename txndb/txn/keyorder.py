@@ -19,18 +19,18 @@ PIECE_SAMPLES: Final = 128
 
 
 class KeyOrder:
-    """Keys as they came, each at least once."""
+    """A set of keys in sorted runs. A key may occur in several runs."""
 
     __slots__ = ("_late", "_late_sorted", "_runs")
 
     def __init__(self) -> None:
         self._runs: list[Sequence[bytes]] = []
-        """Tuples: the collector of garbage looks through lists again and again."""
+        """The runs are tuples, because Python's garbage collector scans lists repeatedly."""
         self._late: list[bytes] = []
         self._late_sorted = True
 
     def add(self, key: bytes) -> None:
-        """Take one in; it may come again."""
+        """Add a key. Duplicates are allowed."""
         self._late.append(key)
         self._late_sorted = False
         if len(self._late) >= RUN_KEYS:
@@ -45,14 +45,14 @@ class KeyOrder:
         return [*self._runs, self._late]
 
     def between(self, low: bytes, high: bytes) -> list[bytes]:
-        """Those in [low, high), ascending, each once."""
+        """Return the keys in [low, high), ascending and without duplicates."""
         found: list[bytes] = []
         for run in self._all():
             found += run[bisect_left(run, low) : bisect_left(run, high)]
         return _ascending(found)
 
     def pieces(self) -> Iterator[list[bytes]]:
-        """All, ascending, each once, in pieces of some thousands."""
+        """Yield all keys, ascending and without duplicates, in pieces of some thousands."""
         runs = [run for run in self._all() if run]
         samples = sorted(key for run in runs for key in run[SAMPLE_EVERY - 1 :: SAMPLE_EVERY])
         positions = [0] * len(runs)

@@ -1,10 +1,11 @@
-"""UPDATE and DELETE that search a table in which an older transaction writes other rows.
+"""Optimistic scans, for UPDATE and DELETE that search a table in which an older transaction writes other rows.
 
-A shared lock on the span (rule K2) would wait for that writer. Such a page is *passed* instead: only chosen rows are
-locked. What the lock on the span would have promised is checked at the final commit timestamp c (rule M4): a snapshot
-at c must find no further row that the filter chooses, and like any snapshot it keeps later writes above c (rule S1).
+A shared lock on the span (rule K2) would wait for that writer, so only the matching rows of such a page are locked.
+What the span lock would have guaranteed is checked at the final commit timestamp c (rule M4): a snapshot at c must find
+no further matching row, and like any snapshot it forces later writes above c (rule S1).
 
-A transaction that fails this check is replayed, and a replay passes nothing: it cannot fail in this way twice.
+A transaction that fails this check is replayed, and a replay never scans optimistically, so it cannot fail this way
+twice.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from txndb.ranges import api
 from txndb.txn.routing import Sender
 
 PAGES_MAX: Final = 64
-"""Of one transaction: readers of its rows wait while these are read again."""
+"""The most such pages per transaction: readers of its rows wait while the pages are read again."""
 LOOK_S: Final = 2.0
-"""Two prepared transactions may each wait to see what the other one writes; after so long, they give up."""
+"""The timeout of the check. Two prepared transactions may each wait to see what the other one writes."""
 
 
 class PassedPage(NamedTuple):
-    """[start, end), the filter, and the keys that it chose."""
+    """A page that was scanned optimistically: [start, end), the filter, and the keys that matched."""
 
     start: bytes
     end: bytes
@@ -33,7 +34,7 @@ class PassedPage(NamedTuple):
 
 
 async def is_unchanged(sender: Sender, attempt: bytes, page: PassedPage, at: Timestamp) -> bool:
-    """Whether the filter certainly chooses no other row at this time."""
+    """Whether the filter certainly matches no other row at this timestamp."""
     try:
         async with asyncio.timeout(LOOK_S):
             return await _finds_no_other(sender, attempt, page, at)

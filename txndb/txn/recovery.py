@@ -1,4 +1,4 @@
-"""What happens after a decision, or without one: resolving participants, and learning an attempt's outcome.
+"""Resolves the participants of a decided attempt, and finds the outcome of an undecided one.
 
 Used by the coordinator after its own decisions, and by a node for attempts whose gateway is gone (rules M5–M7, R3, R5).
 A decided transaction is followed by key, never by range id: each answer names the interval it was applied to, and the
@@ -32,7 +32,7 @@ async def gather(work: list[Coroutine[Any, Any, Any]]) -> list[Any]:
 
 
 def flatten(spans: list[SpanPair]) -> list[bytes]:
-    """Participants as a decision record holds them."""
+    """Encode the participants as a decision record holds them."""
     return [key for pair in spans for key in pair]
 
 
@@ -44,9 +44,9 @@ def unflatten(participants: list[bytes]) -> list[SpanPair]:
 async def walk(
     spans: list[SpanPair], covered: list[SpanPair], ask: Callable[[bytes], Awaitable[SpanPair | None]]
 ) -> None:
-    """By key, until the intervals that the answers name cover every span, whatever was split meanwhile (R3, R5).
+    """Call `ask` by key until the intervals it returns cover every span, whatever was split meanwhile (R3, R5).
 
-    `covered`: [start, end) that need not be asked; what is learned is added. `ask` gives None where the key has moved.
+    `covered` holds the intervals [start, end) that need no call, and is extended. `ask` returns None if the key moved.
     """
     for first, last in spans:
         key = first
@@ -65,7 +65,7 @@ async def resolve(
 ) -> None:
     """Make every participant apply (`at` > 0) or drop (0) its prepared writes. `done`: [start, end) already resolved.
 
-    Nobody waits for a participant that is away but its own keys. Raises `UnavailableError` at the deadline; repeating
+    An unreachable participant delays only its own keys. Raises `UnavailableError` at the deadline; repeating
     it is harmless.
     """
 
@@ -117,12 +117,12 @@ async def finish_decided(
 async def recover(
     sender: Sender, attempt: AttemptId, anchor: bytes, own: SpanPair, deadline_us: int
 ) -> api.Outcome:
-    """Bring an abandoned prepared attempt to its end, seen from the participant that holds `own`.
+    """Finish an abandoned prepared attempt, on behalf of the participant that holds `own`.
 
-    M6: "too old" is no verdict for a client, but it is for a participant that is still prepared: a COMMITTED record
-    keeps its participants until each has acknowledged its resolve (M5) and is not collected before, so of an attempt
-    without a record of which something is still prepared nothing was ever committed. Nor will it be: the anchor's own
-    prepare record is gone – while it is there, ABORTED is recorded, however old the attempt – and comes no more.
+    M6: "too old" is no verdict for a client, but it is for a participant that is still prepared. A COMMITTED record
+    lists its participants until each has acknowledged its resolve (M5), and is not collected before. So an attempt that
+    has no record and is still prepared somewhere never committed. Nor will it: the anchor's own prepare record is gone
+    for good (while it exists, ABORTED is recorded, however old the attempt).
     """
     outcome = await ask_outcome(sender, attempt, anchor, deadline_us)
     if outcome.status == api.COMMITTED:

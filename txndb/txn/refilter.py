@@ -1,7 +1,7 @@
-"""A scan's program run at the gateway, after it has failed at a leaseholder.
+"""Runs a scan's program at the gateway, after it has failed at a leaseholder.
 
-That failure is not the statement's yet. The row was not locked (rule K2), the transaction may have replaced it, or the
-leaseholder runs an earlier release, which does not know a type. Here the program sees what the reader sees.
+That failure need not be the statement's: the row was not locked (rule K2), the transaction may have replaced it, or the
+leaseholder runs an earlier release that does not know a type. At the gateway, the program sees what the reader sees.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from txndb.txn.api import KeyValue, Predicate
 
 
 def may_be_the_programs(error: TxndbError) -> bool:
-    """Whether an expression can fail in this way. The error then tells something about a row (rule K8)."""
+    """Whether evaluating an expression can raise this error. The error then reveals something about a row (rule K8)."""
     return error.code[:2] in ("0A", "22", "23", "42", "54")
 
 
 async def refiltered(
     pages: AsyncIterator[list[KeyValue]], program: Predicate | ScanReducer, limit: int
 ) -> AsyncIterator[list[KeyValue]]:
-    """What a scan with the program would give, out of one without."""
+    """Apply the program to the pages of an unfiltered scan, yielding what a scan with the program would."""
     left = limit or None
     async for page in pages:
         for first in range(0, len(page), PAGE_ROWS_MAX):

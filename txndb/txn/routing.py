@@ -1,4 +1,4 @@
-"""Which range holds a key, and who leads it: a cache of descriptors, and the sender that corrects it by the answers.
+"""Routes requests to leaseholders: a cache of range descriptors, and the sender that corrects it from responses.
 
 A stale route costs one answer: a leaseholder that does not hold what is asked answers `Moved` with the true descriptor
 (rule R3), a replica that does not lead answers with the leader it knows. What the cache does not know is looked up in
@@ -6,10 +6,10 @@ the meta index, which lives in range 1 under `META + end key`.
 
 Invariants:
 1. Cached ranges do not overlap; of two that would, the higher generation wins.
-2. A request is sent again only because it is idempotent; whether an earlier sending may have had an effect is told to
-   the caller (`Sending.ambiguous`), because only the caller knows what that means (rules C2, M7).
+2. A request is sent again only because it is idempotent; whether an earlier sending may have had an effect is reported
+   to the caller (`Sending.ambiguous`), because only the caller knows what that means (rules C2, M7).
 
-Every wait has a bound: `deadline_us`, by the monotonic clock.
+Every wait has a deadline: `deadline_us`, by the monotonic clock.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ from txndb.ranges.descriptor import RangeDescriptor, node_of
 RETRY_MIN_US = 5_000
 RETRY_MAX_US = 200_000
 ASK_AFTER_MISSES = 8
-"""After so many tries in a row without an answer, the other members are asked where ranges are."""
+"""After this many tries in a row without a response, the other members are asked for their descriptors."""
 ASK_EVERY_S = 1.0
-"""And not again before: each answers with all it holds, while everybody's requests wait for the same range."""
+"""The least time between two such requests: each member sends all its descriptors, and many requests may be waiting."""
 
 
 class Route:
@@ -64,7 +64,7 @@ class Route:
 
 
 class RangeCache:
-    """Descriptors by end key."""
+    """The cached range descriptors, by end key."""
 
     def __init__(self) -> None:
         self._routes: SortedDict = SortedDict()
@@ -80,7 +80,7 @@ class RangeCache:
         return route if route.descriptor.start <= key else None
 
     def insert(self, descriptor: RangeDescriptor, leader: ReplicaId = ReplicaId(0)) -> None:
-        """Take a descriptor in unless a newer one overlaps it; what it replaces goes."""
+        """Insert a descriptor unless a newer one overlaps it, and evict the ones that it replaces."""
         overlapping = self._overlapping(descriptor)
         for other in overlapping:
             if other.descriptor.generation > descriptor.generation:
@@ -141,13 +141,13 @@ class KvClient(Protocol):
 
 
 class Sending:
-    """What is known of the sendings of a request that must not take effect twice."""
+    """Tracks the transmissions of a request that must not take effect twice."""
 
     __slots__ = ("ambiguous",)
 
     def __init__(self) -> None:
         self.ambiguous = False
-        """Whether one before the last may have had an effect."""
+        """Whether a transmission before the last one may have had an effect."""
 
 
 _REFUSALS: dict[str, type[TxndbError]] = {
@@ -190,7 +190,7 @@ class Sender:
         """When the members were last asked where ranges are, by the loop's clock."""
 
     def deadline_us(self, timeout_us: int = STATEMENT_TIMEOUT_US) -> int:
-        """The instant by which something that begins now must be over."""
+        """Return the deadline of an operation that begins now."""
         return self.clock.source.monotonic_us() + timeout_us
 
     async def route(self, key: bytes, deadline_us: int) -> RangeDescriptor:
@@ -205,7 +205,7 @@ class Sender:
         self, key: bytes, request: api.Request, deadline_us: int, sending: Sending | None = None
     ) -> api.Response:
         """Send to the leaseholder of `key`'s range until there is an answer. `Moved` is an answer: the caller regroups,
-        the cache knows better already. Raises `UnavailableError` at the deadline, and what a leaseholder refuses.
+        and the cache is already corrected. Raises `UnavailableError` at the deadline, and what a leaseholder refuses.
 
         With `sending` a refusal is an answer too: only the caller knows what an earlier sending means then (M7)."""
         while True:
@@ -240,7 +240,7 @@ class Sender:
                 return response if sending is not None else raise_refused(response)
 
     async def describe(self, key: bytes, deadline_us: int, *, measure: bool = True) -> api.Description:
-        """The range that holds `key`, by its leaseholder's word."""
+        """Ask the leaseholder of `key` to describe its range."""
         while True:
             response = await self.send(key, api.Describe(key, measure), deadline_us)
             if isinstance(response, api.Description):
@@ -248,7 +248,7 @@ class Sender:
                 return response
 
     async def _correct(self, route: Route, response: api.Response, deadline_us: int) -> bool:
-        """Learn from an answer; whether the request must be sent again."""
+        """Update the route from a response, and return whether the request must be sent again."""
         if isinstance(response, api.NotLeaseholder):
             told = response.descriptor
             if told is not None and told.generation > route.descriptor.generation:
@@ -293,7 +293,7 @@ class Sender:
         await asyncio.sleep(delay_us / 1e6)
 
     def _ask_members(self) -> None:
-        """The replicas known here may all be gone since, and of range 1 no index tells."""
+        """Ask the members for descriptors: all cached replicas may be gone, and no index locates range 1."""
         now_s = self._loop.time()
         if now_s - self._asked_s >= ASK_EVERY_S:
             self._asked_s = now_s
@@ -303,7 +303,7 @@ class Sender:
         """Find the range of `key` in the meta index; range 1 itself must be cached."""
         start = META + key + b"\0"
         while self.cache.find(key) is None:
-            if self.cache.find(start) is None:  # nobody has told us yet where range 1 is
+            if self.cache.find(start) is None:  # the location of range 1 is not known yet
                 await self._rest(deadline_us, "the location of range 1 is not known yet")
                 continue
             at = self.clock.latest()
@@ -311,7 +311,7 @@ class Sender:
             try:
                 response: api.Response | None = await self.send(start, scan, deadline_us)
             except (SnapshotTooOldError, ClocksApartError):
-                # Nobody answered for as long as versions are kept, or a clock is wrong: read the index as it is later.
+                # The read outlasted the retention of versions, or a clock is wrong. Read the index again later.
                 response = None
             if isinstance(response, api.Rows):
                 for _, value in response.rows:
@@ -335,10 +335,10 @@ encode_descriptor = msgspec.msgpack.Encoder().encode
 
 
 def decode_descriptor(value: bytes) -> RangeDescriptor:
-    """A descriptor as the meta index holds it."""
+    """Decode a descriptor from the meta index."""
     return _decode_descriptor.decode(value)
 
 
 def meta_key(end: bytes) -> bytes:
-    """Where the meta index holds the range that ends at `end`."""
+    """Return the meta index's key for the range that ends at `end`."""
     return META + end

@@ -1,4 +1,4 @@
-"""A piece of work as a transaction of its own, replayed while it loses."""
+"""Runs a function in a transaction of its own, and retries it after conflicts."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ async def run(
     attempts_max: int = 0,
     worn_out: str = "",
 ) -> T:
-    """What `work` returns. It commits as its last step; what it leaves uncommitted is dropped.
+    """Run `work` and return its result. It must commit as its last step, and whatever it leaves is rolled back.
 
-    Each further attempt has the age of the first (or the `age` given), so that it wins in the end (rule K3). After
-    `attempts_max` of them (0: no bound) `RetryError` is raised, with the words of `worn_out` if there are any. Every
-    other error is the caller's at once, `OutcomeUnknownError` and `UnavailableError` too: whether the work may be done
-    twice, or can wait, only the caller knows.
+    Each retry has the age of the first attempt (or the given `age`), so that it eventually wins (rule K3). After
+    `attempts_max` attempts (0: no limit), `RetryError` is raised, with `exhausted_message` if that is given. Every
+    other error is raised at once, including `OutcomeUnknownError` and `UnavailableError`: only the caller knows whether
+    the work may be done twice, or can wait.
     """
     attempts = 0
     while True:
@@ -40,4 +40,4 @@ async def run(
                     raise RetryError(worn_out) from None
                 raise
         finally:
-            await txn.rollback()  # nobody else knows of it: it would keep its locks for ever
+            await txn.rollback()  # otherwise it would hold its locks forever

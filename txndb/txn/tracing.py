@@ -1,4 +1,4 @@
-"""What a traced statement did at which node, and when. Spans travel between nodes."""
+"""The spans of a traced statement: what it did on which node, and when. Spans travel between nodes."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Final
 import msgspec
 
 TRACED: Final = ContextVar("traced", default=0)
-"""The number of the statement that a task works for; 0: none that is traced."""
+"""The number of the traced statement that a task works for, or 0."""
 STATEMENT, CALL, WORK, SYNC = "statement", "call", "work", "sync"
 LOG_ROUND: Final = "log round"
 
 
 class Span(msgspec.Struct, frozen=True):
-    """`kind` is one of those above, or what a leaseholder waited for. Times are by the node's own clock."""
+    """One step of a statement. `kind` is a constant above, or what a leaseholder waited for. Times are node-local."""
 
     node: int
     kind: str
@@ -24,9 +24,9 @@ class Span(msgspec.Struct, frozen=True):
     start_us: int
     end_us: int
     statement: int = 0
-    """Known at the gateway only."""
+    """The statement's number, which only the gateway knows."""
     call: tuple[int, int] | None = None
-    """Of a request between nodes: the gateway, and its number there."""
+    """For a request between nodes: the gateway, and the call's number there."""
 
     @property
     def label(self) -> str:
@@ -36,14 +36,14 @@ class Span(msgspec.Struct, frozen=True):
 
 
 class StatementTrace(msgspec.Struct, frozen=True):
-    """The first span is the statement's own."""
+    """The trace of one statement. The first span is the statement's own."""
 
     text: str
     spans: list[Span]
 
     @staticmethod
     def of(text: str, whole: Span, recorded: Iterable[Span]) -> StatementTrace:
-        """Out of all that nodes have recorded: its requests, and the syncs of their ranges during their log rounds."""
+        """Select from all recorded spans the statement's requests, and their ranges' syncs during their log rounds."""
         recorded = list(recorded)
         calls = {one.call for one in recorded if one.statement == whole.statement and one.call}
         own = [one for one in recorded if one.statement == whole.statement or one.call in calls]
@@ -69,7 +69,7 @@ class StatementTrace(msgspec.Struct, frozen=True):
         return min(max(first, 0), 1), min(max(last, 0), 1)
 
     def lines(self, width: int = 32) -> list[str]:
-        """Drawn in characters."""
+        """Draw the trace as lines of text."""
         found = [f"Trace: {'at ms':>9} {'for ms':>9}"]
         for span in self.spans:
             first, last = (min(int(share * width), width - 1) for share in self.place(span))

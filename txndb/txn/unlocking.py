@@ -1,4 +1,4 @@
-"""What ROLLBACK TO SAVEPOINT releases at READ COMMITTED (rule K2).
+"""Computes the locks that ROLLBACK TO SAVEPOINT releases at READ COMMITTED (rule K2).
 
 A leaseholder merges the spans of one transaction, and may lock many neighbouring keys as one span. It therefore cannot
 tell which part was locked after a savepoint. The gateway names the spans to release, and leaves out every key and span
