@@ -5,7 +5,7 @@ finds a gap asks for the missing messages.
 
 Invariants:
 1. A node delivers what another one sent in the order of its numbers, each once.
-2. A message is lost only to a node that could not be reached while `RETAINED_MAX` messages or `RETAINED_BYTES` followed
+2. A message is lost only to a node that could not be reached while `KEPT_MAX` messages or `KEPT_BYTES` followed
    it, to one that reaches this node for the first time, and when this node ends before it has reached the other.
 """
 

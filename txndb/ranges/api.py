@@ -123,7 +123,7 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     anchor: bytes
     candidate: Timestamp
     staged: bool = False
-    """This is one of many parts. `FixBound` fixes b once all are prepared, so that no reader waits earlier. Since
+    """This is one of many parts. `Bound` fixes b once all are prepared, so that no reader waits earlier. Since
     cluster version 2."""
 
 
@@ -328,7 +328,7 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     newest: Timestamp
     resume: bytes
     passed: bool = False
-    """Only the rows are locked, not the span (`Scan.allow_optimistic`)."""
+    """Only the rows are locked, not the span (`Scan.may_pass`)."""
     versions: bytes = b""
     """For a scan with a period: a list of `Version` as msgpack. `newest` is then the next page's `first_at`."""
 
@@ -423,7 +423,7 @@ class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class Bounded(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Answers `FixBound` with b, and the interval for which it holds (rule R3)."""
+    """Answers `Bound` with b, and the interval for which it holds (rule R3)."""
 
     bound: Timestamp
     start: bytes

@@ -39,7 +39,7 @@ class Meter:
         return self.load
 
     def begin_sampling(self) -> None:
-        """Sample requests until `split_key` is called."""
+        """Sample requests until `cut` is called."""
         self.samples, self._every = [], 1
 
     def sample(self, request: api.Request) -> None:

@@ -787,7 +787,7 @@ def put_absence(batch: WriteBatch, range_id: RangeId, absence: UninitializedMark
 
 
 def read_absence(engine: Engine, range_id: RangeId) -> UninitializedMarker | None:
-    """Return the marker that `put_marker` wrote, if any."""
+    """Return the marker that `put_absence` wrote, if any."""
     value = engine.get(keys.absence_key(range_id))
     return None if value is None else msgspec.msgpack.decode(value, type=UninitializedMarker)
 

@@ -23,7 +23,7 @@ async def run(
     """Run `work` and return its result. It must commit as its last step, and whatever it leaves is rolled back.
 
     Each retry has the age of the first attempt (or the given `age`), so that it eventually wins (rule K3). After
-    `attempts_max` attempts (0: no limit), `RetryError` is raised, with `exhausted_message` if that is given. Every
+    `attempts_max` attempts (0: no limit), `RetryError` is raised, with `worn_out` if that is given. Every
     other error is raised at once, including `OutcomeUnknownError` and `UnavailableError`: only the caller knows whether
     the work may be done twice, or can wait.
     """

@@ -178,7 +178,7 @@ class SplitQueue:
         return size, nearest[1] if nearest is not None else None
 
     async def split(self, cut: bytes, *, loose: bool = False) -> None:
-        """Make `cut` the start of a range. With `mergeable`, a later merge may remove the new boundary."""
+        """Make `cut` the start of a range. With `loose`, a later merge may remove the new boundary."""
         node = self._node
         deadline_us = node.sender.deadline_us()
         if (await node.sender.route(cut, deadline_us)).start == cut:

@@ -5,7 +5,7 @@ machine's clock as if it were the shared one. So a starting node exchanges host 
 Until it knows the result, its clock is not trusted: it takes part in Raft, but serves no requests and admits no nodes.
 
 - If a member is on another host, this node raises E for both, as for a joining node (`ClockBound.spread`). While that
-  is impossible, a node whose host has not changed continues as if it had not stopped (`_regain_trust`).
+  is impossible, a node whose host has not changed continues as if it had not stopped (`_come_together`).
 - If all members that answer are on this host, or no other node has a replica, this is their clock. A rebooted host has
   a new id, and so do all its nodes, so none depends on being admitted by another. A node whose host has not changed
   does not wait for an answer.

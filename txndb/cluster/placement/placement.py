@@ -88,7 +88,7 @@ class Placement:
                 self.sender.on_peer_down(silent)
 
     def look_at(self, leaders: list[Replica]) -> None:
-        """Run the queues over the ranges led here. Called after `on_time`, unless `backoff` skips the round."""
+        """Run the queues over the ranges led here. Called after `on_time`, unless `slumber` skips the round."""
         if not self._is_on():
             return
         self._news = True

@@ -219,7 +219,7 @@ class Store:
         """Replicas that are being destroyed, with the keys they still claim."""
         self._closed = False
         self._room = Room()
-        """The state of the disk at the last `check_disk`."""
+        """The state of the disk at the last `look_at_disk`."""
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
         self.stalled_s = 0.0

@@ -26,7 +26,7 @@ class _Addressed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AskingNode(Protocol):
-    """The part of a node that `MemberCalls` uses."""
+    """The part of a node that `Questions` uses."""
 
     body: Environment
     node: NodeId
