@@ -47,3 +47,5 @@ class Since:
 
     RESOLVED_DEFINITIONS: Final = 5
     """Descriptors hold resolved trees and their dependencies, instead of SQL text."""
+    CATALOG_CHANGE_LOG: Final = 5
+    """A DDL logs the ids that it changed, so that other nodes read only those descriptors."""

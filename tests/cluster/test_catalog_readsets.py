@@ -15,6 +15,7 @@ from txndb.cluster.catalogleases import Change, LeaseRow, _encode
 from txndb.errors import RetryError, SqlError
 from txndb.ids import NodeId, Timestamp
 from txndb.sim.nemesis import both
+from txndb.sql.catalog import store
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.readset import lookup_keys
 from txndb.sql.ddl import create
@@ -190,16 +191,40 @@ def test_d9_a_snapshot_stays_in_the_catalogue_of_its_time(world: LeaseWorld) -> 
         world.execute(reader, "SELECT * FROM u")
 
 
-def test_d9_who_listed_tables_loses_to_a_new_one(world: LeaseWorld) -> None:
-    """He would else stop every CREATE TABLE of the database."""
-    lister, elsewhere = world.connect(2), world.connect(3)
-    world.execute(lister, "BEGIN", "SELECT count(*) FROM pg_class")
-    world.execute(elsewhere, "BEGIN", "SELECT count(*) FROM pg_settings", "INSERT INTO t VALUES (2, 20)")
+def test_d10_a_listing_survives_ddl_and_then_shows_it(world):
+    lister, listing = world.connect(2), "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"
+    assert world.execute(lister, "BEGIN", listing) == [(2,)]
     _at_once(world, 1, "CREATE TABLE u (k INT PRIMARY KEY)")
-    with pytest.raises(RetryError):
-        world.execute(lister, "INSERT INTO t VALUES (3, 30)", "COMMIT")
-    world.execute(elsewhere, "COMMIT")
-    assert world.at(1, "SELECT k FROM t") == [(1,), (2,)]
+    assert world.execute(lister, listing) == [(3,)]
+    world.execute(lister, "INSERT INTO t VALUES (3, 30)", "COMMIT")
+    assert world.at(1, "SELECT k FROM t") == [(1,), (3,)]
+
+
+def test_d10_a_snapshot_keeps_the_catalog_of_its_first_query(world):
+    reader, listing = world.connect(2), "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"
+    assert world.execute(reader, "BEGIN READ ONLY", listing) == [(2,)]
+    _at_once(world, 1, "CREATE TABLE u (k INT)", "INSERT INTO t VALUES (2, 20)", "ALTER TABLE t ADD w INT")
+    assert world.execute(reader, listing) == [(2,)]
+    assert world.execute(reader, "SELECT * FROM t") == [(1, 10)]
+
+
+@pytest.mark.parametrize(("log_versions", "incremental"), [(256, True), (1, False)])
+def test_a_node_reads_only_what_changed_while_the_log_reaches_back(
+    world, monkeypatch, log_versions, incremental
+):
+    monkeypatch.setattr(store, "CHANGE_LOG_VERSIONS", log_versions)
+    known = world.node(1).sql.leases._held.catalog
+    world.at(2, "CREATE TABLE u (k SERIAL PRIMARY KEY)", "DROP TABLE other", "ALTER TABLE u RENAME TO w")
+
+    async def load():
+        view = world.node(1).snapshot()
+        version = await store.read_version(view)
+        return await store.load_catalog(view, version, known), await store.load_catalog(view, version)
+
+    found, whole = world.finish(world.hosts[0].incarnation.spawn(load()))
+    assert found.descriptors == whole.descriptors
+    assert (found.version, found.private) == (whole.version, False)
+    assert (found.table(DEFAULTDB_ID, "t") is known.table(DEFAULTDB_ID, "t")) is incremental
 
 
 def test_d9_a_node_that_was_cut_off_misses_no_index(world: LeaseWorld) -> None:
@@ -222,22 +247,17 @@ def test_d9_a_node_that_was_cut_off_misses_no_index(world: LeaseWorld) -> None:
     [
         "SELECT count(*) FROM pg_class WHERE relname = 'nobody'",
         "SELECT count(*) FROM information_schema.columns WHERE table_name = 't' AND column_name = 'v'",
-        "SELECT count(*) FROM pg_attribute WHERE attrelid = 't'::regclass",
+        "SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass('t')",
+        "SELECT to_regclass('nobody'), oid::regclass::text, pg_table_is_visible(oid) FROM pg_class",
         "SELECT count(*) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE 't' = c.relname",
     ],
 )
-def test_d9_who_asked_for_one_table_uses_that_alone(world: LeaseWorld, asked: str) -> None:
+def test_d10_a_catalog_query_blocks_nobody_and_is_not_aborted(world: LeaseWorld, asked: str) -> None:
     asker = world.connect(2)
     world.execute(asker, "BEGIN", asked)
-    _at_once(world, 1, "CREATE TABLE u (k INT PRIMARY KEY)", "DROP TABLE other")
-    world.execute(asker, "INSERT INTO t VALUES (2, 20)", "COMMIT")
-    world.execute(asker, "BEGIN", asked)
-    change = "CREATE TABLE nobody (k INT)" if "nobody" in asked else "ALTER TABLE t ADD COLUMN w INT"
-    changing = world.start(world.connect(1).execute(change))
-    world.wait(LEASE_S)
-    assert not changing.done()
-    world.execute(asker, "COMMIT")
-    world.finish(changing)
+    _at_once(world, 1, "CREATE TABLE nobody (k INT)", "ALTER TABLE t ADD COLUMN w INT")
+    world.execute(asker, asked, "INSERT INTO t VALUES (2, 20, 200)", "COMMIT")
+    assert world.at(3, "SELECT w FROM t WHERE k = 2") == [(200,)]
 
 
 def test_d9_ddl_of_members_on_both_sides_of_a_version_raise(
@@ -246,7 +266,7 @@ def test_d9_ddl_of_members_on_both_sides_of_a_version_raise(
     """One member asks back whole leases while another ends them for what it changes."""
     reader = world.connect(3)
     for turn in range(6):
-        monkeypatch.setattr(catalogleases, "Since.CATALOG_READ_SETS", 2 + turn % 2)
+        monkeypatch.setattr(catalogleases.Since, "CATALOG_READ_SETS", 2 + turn % 2)
         world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
         writers = [world.connect(number) for number in (1, 2, 3)]
         for writer in writers:

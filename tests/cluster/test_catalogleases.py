@@ -522,9 +522,9 @@ def test_d2_acquisitions_that_end_together_forget_no_user(
     loaded: list[asyncio.Future[None]] = [world.loop.create_future() for _ in range(2)]
     waiting = list(loaded)
 
-    async def load_late(view: ReadView, version: int) -> Catalog:
+    async def load_late(view: ReadView, version: int, known) -> Catalog:
         gate = waiting.pop(0)
-        catalog = await load_catalog(view, version)
+        catalog = await load_catalog(view, version, known)
         await gate
         return catalog
 

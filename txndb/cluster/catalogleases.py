@@ -58,7 +58,7 @@ from txndb.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_GIVE_UP_S
 from txndb.sql.catalog.leases import ANY_TIME_MAX, Age, CatalogLease, DirectLeases
 from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.sql.catalog.snapshot import Catalog, write_set
-from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, raise_version
+from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, log_changes, raise_version
 from txndb.txn.api import Lock, ReadView, Txn
 from txndb.txn.coordinator import SnapshotReads, Transaction
 from txndb.txn.recovery import gather
@@ -461,7 +461,8 @@ class NodeLeases:
             self._found = (version, row.number)
         if self._is_settled(row, version):
             return
-        catalog = await load_catalog(SnapshotReads(self._node, at), version)
+        known = self._newest[0] if self._newest is not None else None
+        catalog = await load_catalog(SnapshotReads(self._node, at), version, known)
         if self._newest is None or version > self._newest[0].version:
             self._newest = (catalog, at)
         if self._was_asked_back(row.number):
@@ -749,7 +750,10 @@ class NodeLeases:
                     await gather([self._wait_for_older(txn, n, row, uses, since_us) for n, row in rows])
                 ):
                     break
-            await self._must_build_on(txn, lease, await raise_version(txn) - 1)
+            version = await raise_version(txn)
+            await self._must_build_on(txn, lease, version - 1)
+            if uses is not None and self._node.version.in_use >= Since.CATALOG_CHANGE_LOG:
+                log_changes(txn, version, sorted(key for key in uses if isinstance(key, int)))
             floor = lease.not_before
             rows = await self._lease_rows(txn)
             for bound in await gather([self._ask(txn, holder, row, uses) for holder, row in rows]):
@@ -776,7 +780,7 @@ class NodeLeases:
             raise txn.dead("the catalogue changed while its own change was made")
         if version == lease.version:
             return
-        newest = await load_catalog(self._node.snapshot(), version)
+        newest = await load_catalog(self._node.snapshot(), version, lease.catalog)
         if lease.uses(write_set(lease.catalog, newest)):
             raise txn.dead("the catalogue changed before its own change of it")
 

@@ -87,6 +87,9 @@ class ReadView(Protocol):
 class Snapshot(ReadView, Protocol):
     """A read-only transaction at one timestamp: no locks, no commit."""
 
+    def fix(self) -> Timestamp:
+        """Return the timestamp, choosing it now if no read has."""
+
     @property
     def timestamp(self) -> Timestamp | None:
         """The snapshot's timestamp; None until the first read fixed it."""

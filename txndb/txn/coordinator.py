@@ -115,7 +115,8 @@ class SnapshotReads(Reads):
         """The snapshot's timestamp; None until the first read fixed it."""
         return self._at
 
-    def _fix(self) -> Timestamp:
+    def fix(self) -> Timestamp:
+        """Return the timestamp, choosing it now if no read has."""
         at = self._at
         if at is None:
             must_be_bounded(self._gateway)
@@ -125,7 +126,7 @@ class SnapshotReads(Reads):
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         """Values at `keys`, as of the snapshot's timestamp."""
-        at = self._fix()
+        at = self.fix()
         deadline_us = self._sender.deadline_us()
         if len(keys) == 1:
             return await self._get_from(list(keys), at, deadline_us)
@@ -136,7 +137,7 @@ class SnapshotReads(Reads):
 
     async def history(self, start: bytes, end: bytes, period: Period) -> AsyncIterator[bytes]:
         """The versions of [start, end) up to the snapshot, in pages."""
-        at = self._fix()
+        at = self.fix()
         while start < end:
             deadline_us = self._sender.deadline_us()
             high = min(end, (await self._sender.route(start, deadline_us)).end)
@@ -180,7 +181,7 @@ class SnapshotReads(Reads):
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
         """Pairs in [start, end) that pass `program`, as of the snapshot's timestamp, in batches."""
-        at = self._fix()
+        at = self.fix()
         left = limit
         while start < end:
             deadline_us = self._sender.deadline_us()
@@ -473,7 +474,7 @@ class Transaction(Reads):
         made = UnlockedRead(self._gateway, self)
         if at_once:
             self._must_live()
-            self.follow(made._fix())
+            self.follow(made.fix())
         return made
 
     def follow(self, seen: Timestamp) -> None:
@@ -889,7 +890,7 @@ class Transaction(Reads):
                 if not await self.validate(token, spans, Timestamp(0), deadline_us):
                     todo += [(start, end, token) for start, end in spans]
         if self.passed:
-            await self.validate_passed(self.glance()._fix())
+            await self.validate_passed(self.glance().fix())
 
     async def validate(self, token: Token, spans: list[api.Span], at: Timestamp, deadline_us: int) -> bool:
         """Have one range check, page by page, that it still holds these locks, and that nothing is written there up to
@@ -969,11 +970,11 @@ class UnlockedRead(SnapshotReads):
         super().__init__(gateway, at)
         self._txn = txn
 
-    def _fix(self) -> Timestamp:
+    def fix(self) -> Timestamp:
         """Fix the timestamp, not below the newest version that the transaction has seen, whatever the clock says
         (T5)."""
         if self._at is None:
-            self._at = max(super()._fix(), self._txn.newest)
+            self._at = max(super().fix(), self._txn.newest)
         return self._at
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:

@@ -252,6 +252,9 @@ class Ddl:
         dawdle = self._dawdling(client)
 
         async def swap() -> int:
+            await client.statement(
+                "SELECT k FROM items LIMIT 0"
+            )  # A catalog query alone holds off no DDL (D10).
             names = (
                 await client.statement(
                     "SELECT column_name FROM information_schema.columns WHERE table_name = 'items'"

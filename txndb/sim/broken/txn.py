@@ -13,7 +13,7 @@ from txndb.txn.api import Lock
 from txndb.txn.commit import Commit
 from txndb.txn.coordinator import SnapshotReads, Transaction
 
-_fix = SnapshotReads._fix
+_fix = SnapshotReads.fix
 _remember = Transaction._remember
 _rollback_to = Transaction.rollback_to
 
@@ -70,5 +70,5 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "K7": [Variant(Transaction, "rollback_to", _forgive)],
     "M7": [Variant(recovery, "recover", _drop_prepared)],
     "passed": [Variant(Transaction, "validate_passed", lambda self, at: asyncio.sleep(0))],
-    "snapshot-moment": [Variant(SnapshotReads, "_fix", _fix_anew)],
+    "snapshot-moment": [Variant(SnapshotReads, "fix", _fix_anew)],
 }

@@ -15,7 +15,7 @@ from txndb.sql.binder.argument_names import by_position
 from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type_display
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
-from txndb.sql.catalog.virtual import CatalogFunction
+from txndb.sql.catalog.virtual import CatalogFunction, untracked
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
 from txndb.sql.functions.srf import SETS, resolve_set
 from txndb.sql.parse import ast
@@ -223,6 +223,8 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: Any) -> E
     volatility = "v" if found.volatile or name == "set_config" else "s"
     st.has_effects |= volatility == "v"
     called = fn if found.with_env else with_session
+    if volatility == "s":
+        called = untracked(called)
     return Call(result, name, tuple(coerced), called, None, found.strict, volatility, "session")
 
 

@@ -122,7 +122,7 @@ class BindContext:
         """Column id -> (table id, column number from 1), for result descriptions."""
         self.domains: dict[int, int] = {}
         """Column id -> the domain of its values, or of their elements; 0 for none."""
-        self.system_scans: list[tuple[VirtualTable, frozenset[int]]] = []
+        self.system_scans: list[VirtualTable] = []
         """Each scan of a virtual table, with its column ids."""
 
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:

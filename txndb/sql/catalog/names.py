@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.descriptors import (
     Descriptor,
@@ -201,7 +203,11 @@ class CatalogNames:
         raise sql_error("42P01", f'relation "{text}" does not exist')
 
     def name_of(self, kind: str, oid: int) -> str | None:
-        """The name of an oid, None when unknown."""
+        """Return the name of an oid, or None. This adds nothing to the read set (rule D10)."""
+        context = replace(self.context, catalog=self.context.catalog.tracking(None))
+        return CatalogNames(context)._name_of(kind, oid)
+
+    def _name_of(self, kind: str, oid: int) -> str | None:
         source = self.context.virtual.names if self.context.virtual is not None else None
         if source is not None and kind in ("regclass", "regproc", "regprocedure"):
             found_name: str | None = source.name_of(self.context, kind, oid)

@@ -36,6 +36,7 @@ from txndb.txn.run import run
 
 SYSTEM: Final = b"\x08sql\x00"
 VERSION_KEY: Final = SYSTEM + b"\x01version"
+_CHANGES: Final = SYSTEM + b"\x01changes"
 NEXT_ID_KEY: Final = SYSTEM + b"\x02next-id"
 ROWID_KEY: Final = SYSTEM + b"\x03rowid"
 _DESCRIPTOR: Final = SYSTEM + b"\x04"
@@ -46,6 +47,10 @@ BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 """The span of the counter of hidden keys, the descriptors and the sequences."""
 
 BLOCK_ATTEMPTS_MAX: Final = 100
+CHANGE_LOG_VERSIONS: Final = 256
+"""The change log is a ring of this many rows. Each row has a version and the ids that it changed."""
+CHANGE_LOG_IDS_MAX: Final = 10_000
+"""A larger change is not logged."""
 
 
 def descriptor_key(object_id: int) -> bytes:
@@ -112,8 +117,37 @@ async def read_version(view: ReadView) -> int:
     return decode_counter(data)
 
 
-async def load_catalog(view: ReadView, version: int) -> Catalog:
-    """Decode all descriptors at the view."""
+def _changes_key(version: int) -> bytes:
+    return _CHANGES + (version % CHANGE_LOG_VERSIONS).to_bytes(2, "big")
+
+
+def log_changes(txn: Txn, version: int, ids: list[int]) -> None:
+    """Record which descriptors this version creates, changes or drops. Ids of indexes may be among them."""
+    if len(ids) <= CHANGE_LOG_IDS_MAX:
+        txn.put(_changes_key(version), msgspec.msgpack.encode((version, ids)))
+
+
+async def _changed_ids(view: ReadView, versions: range) -> list[int] | None:
+    """Return the ids that these versions changed, or None if the log lacks one of the versions."""
+    if not 0 < len(versions) <= CHANGE_LOG_VERSIONS:
+        return None
+    rows = await view.get(sorted(map(_changes_key, versions)))
+    logged = dict(msgspec.msgpack.decode(row, type=tuple[int, list[int]]) for row in rows if row is not None)
+    if logged.keys() != set(versions):
+        return None
+    return sorted({object_id for ids in logged.values() for object_id in ids})
+
+
+async def load_catalog(view: ReadView, version: int, known: Catalog | None = None) -> Catalog:
+    """Read the catalog, which has this version at the view. If the change log reaches back to the committed catalog
+    `known`, only the changed descriptors are read."""
+    if known is not None and known.version == version:
+        return known
+    if known is not None and (ids := await _changed_ids(view, range(known.version + 1, version + 1))):
+        rows = await view.get([descriptor_key(object_id) for object_id in ids])
+        made = known.with_changes([decode_descriptor(row) for row in rows if row is not None], ids)
+        made.version, made.private = version, False
+        return made
     descriptors: list[Descriptor] = []
     async for batch in view.scan(_DESCRIPTOR, _DESCRIPTOR + b"\xff"):
         descriptors += [decode_descriptor(value) for _, value in batch]

@@ -209,6 +209,20 @@ class CatalogFunction(msgspec.Struct, frozen=True, eq=False):
     """Each call counts, and may have to wait."""
 
 
+def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap `fn(env, *args)`, which never waits, so that its catalog look-ups stay out of the read set (rule D10)."""
+
+    def call(env: Any, *args: Any) -> Any:
+        session = env.session
+        tracked, session.catalog = session.catalog, session.catalog.tracking(None)
+        try:
+            return fn(env, *args)
+        finally:
+            session.catalog = tracked
+
+    return call
+
+
 class NameSource(Protocol):
     """Names of what is not in the stored catalogue: functions, and how relations are qualified."""
 

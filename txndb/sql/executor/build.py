@@ -176,7 +176,7 @@ class Builder:
         )
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:
-        return VirtualScan(node.table, node.asked, by_oid=node.by_oid)
+        return VirtualScan(node.table)
 
     def _function(self, node: ph.FunctionRows) -> ops.Operator:
         self.effects.note(node.args)

@@ -27,7 +27,6 @@ from txndb.sql.executor.partitioning.batches import FamilyChange, FamilyInsert
 from txndb.sql.executor.partitioning.singly import FamilyChangeSingly, FamilyInsertSingly
 from txndb.sql.executor.rowbyrow import ChangeRowByRow, InsertRowByRow
 from txndb.sql.executor.statement_snapshot import watching
-from txndb.sql.optimizer.catalog_lookups import scans_of_one
 from txndb.sql.plan.expr import Col, Const
 from txndb.sql.plan.physical import (
     ConstantRows,
@@ -79,8 +78,8 @@ class Executable:
         self.plan = plan
         self.uses = uses
         """What was looked up in the catalogue for it."""
-        self.uses_more = any(any(scans_of_one(root)) for root in (plan.root, *(r for _, r in plan.changes)))
-        """Whether it asks the system catalogue for an object that only its parameters name."""
+        self.uses_more = False
+        """Whether it reads the catalog while it runs, and so needs the newest version (rule D10)."""
         self.kind = plan.kind
         self.infos: Any = None
         """The session's description of the output, made at first use."""

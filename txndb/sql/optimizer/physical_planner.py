@@ -22,7 +22,6 @@ from txndb.sql.optimizer.access_paths import (
     strip_widening,
 )
 from txndb.sql.optimizer.append import plan_append
-from txndb.sql.optimizer.catalog_lookups import narrow_catalog_scan
 from txndb.sql.optimizer.decorrelate import decorrelate
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import logical as lo
@@ -173,8 +172,6 @@ def _cte_or_lock_rows(node: lo.Logical, want: RequiredProps) -> Physical:
 def _filter(below: Physical, conditions: tuple[Expr, ...]) -> Physical:
     if not conditions:
         return below
-    if isinstance(below, VirtualRows):
-        below = narrow_catalog_scan(below, conditions)
     return FilterRows(
         layout=below.layout,
         width=below.width,

@@ -107,9 +107,6 @@ class VirtualRows(Physical, frozen=True, eq=False, kw_only=True):
     """Rows of a virtual table."""
 
     table: VirtualTable
-    asked: Expr | None = None
-    """The name or OID of the only object that the query asks about, or None if it reads the whole list."""
-    by_oid: bool = False
 
 
 class FunctionRows(Physical, frozen=True, eq=False, kw_only=True):

@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 
 from txndb.encoding.keys import prefix_end
 from txndb.encoding.rows import narrow_decoder, pays_to_skip
-from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
@@ -22,7 +21,6 @@ from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.operators.locking_scan import ScanLocking
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.executor.table import IndexCodec, TableCodec
-from txndb.sql.plan.expr import Const, Expr, Param
 from txndb.sql.plan.physical import Bounds
 from txndb.sql.types.ordering import elements
 from txndb.txn.api import Lock
@@ -342,25 +340,16 @@ async def digests(x: ExecContext, spans: Sequence[Span], program: bytes) -> Asyn
 class VirtualScan(Operator):
     """Rows of a virtual table."""
 
-    __slots__ = ("asked", "by_oid", "fetch", "of_cluster", "of_sequences", "rows")
+    __slots__ = ("fetch", "of_cluster", "of_sequences", "rows")
 
-    def __init__(self, table: VirtualTable, asked: Expr | None, *, by_oid: bool) -> None:
+    def __init__(self, table: VirtualTable) -> None:
         self.rows = table.rows
         self.fetch = table.fetch
         self.of_cluster = table.of_cluster
         self.of_sequences = table.of_sequences
-        self.asked = asked
-        self.by_oid = by_oid
 
     async def collect(self, x: ExecContext) -> Rows:
         info = x.env.session.info  # type: ignore[attr-defined]
-        value = None
-        if isinstance(self.asked, Param):
-            value = x.params[self.asked.index]
-        elif isinstance(self.asked, Const):
-            value = self.asked.value
-        if value is not None:
-            x.catalog.note((value if self.by_oid else (info.database_id, PUBLIC_SCHEMA_ID, value),))
         if self.fetch is not None:
             return await self.fetch(x.catalog.tracking(None))
         if self.of_cluster:
@@ -371,7 +360,7 @@ class VirtualScan(Operator):
             info.last_values = {
                 s.id: c.last_value for s, c in zip(sequences, counters, strict=True) if c.is_called
             }
-        # What else they are made of was noted for the plan.
+        # A query of the catalog adds nothing to the read set (rule D10).
         return [tuple(r) for r in self.rows(x.catalog.tracking(None), info)]
 
 

@@ -17,7 +17,6 @@ from txndb.sql.catalog.leases import CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
-from txndb.sql.optimizer.catalog_lookups import scans_of_one
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
@@ -67,10 +66,11 @@ def only(source: Source, statements: list[ast.Statement]) -> ast.Statement:
 
 
 _NAMES_BY_VALUE: Final = re.compile(
-    r"(?:next|curr|set)val|reg(?:class|type|proc|name)|pg_get_", re.IGNORECASE
+    r"(?:next|curr|set)val|reg(?:class|type|proc|name|role)|pg_get_|pg_has_role|format_type"
+    r"|(?:_privilege|_is_visible|_description)\s*\(",
+    re.IGNORECASE,
 )
-"""Such a statement looks names up while it runs: in an outdated catalogue that would lose its transaction. One that
-only seems to is planned in the newest for nothing."""
+"""Such a statement looks names up while it runs, so it needs the newest catalog. A false match costs only that."""
 
 
 class Planner:
@@ -146,6 +146,8 @@ class Planner:
                 found = await interruptible(partial(self.executable, catalog, source, block))
                 if found.uses_more and block.lease is not None and not block.lease.is_newest():
                     raise CatalogOutdatedError("the catalogue may have changed before the statement ran")
+                if found.uses_more and block.snapshot is not None:
+                    block.snapshot.fix()  # From here on the snapshot keeps this catalog (rule D10).
                 return catalog, found
             except CatalogOutdatedError:
                 await block.renew()
@@ -155,8 +157,9 @@ class Planner:
         here on; raises `CatalogOutdatedError` if it may not be used under its lease any more."""
         found = self._kept(catalog, source, block)
         if found is None:
-            found = Executable(catalog, *self._plan(catalog, source, block))
-            found.uses_more |= _NAMES_BY_VALUE.search(source.text) is not None
+            plan, uses, reads_catalog = self._plan(catalog, source, block)
+            found = Executable(catalog, plan, uses)
+            found.uses_more = reads_catalog or _NAMES_BY_VALUE.search(source.text) is not None
             self.keep(catalog, source, block, found)
         if found.plan.wants_constants and source.literals and source.sql:
             source.put_back(self._services)
@@ -186,8 +189,8 @@ class Planner:
 
     def _plan(
         self, catalog: Catalog, source: Source, block: Block, *, to_run: bool = True
-    ) -> tuple[Plan, frozenset[LookupKey]]:
-        """The plan, and what was looked up for it."""
+    ) -> tuple[Plan, frozenset[LookupKey], bool]:
+        """Return the plan, its catalog read set, and whether it scans a system relation."""
         context = self._context
         uses: set[LookupKey] = set()
         self._functions.catalog = tracking = catalog.tracking(uses)
@@ -199,11 +202,7 @@ class Planner:
         statement.variables = source.variables
         try:
             plan = plan_statement(statement, self.node(source), to_run=to_run)
-            alone = {column for scan in scans_of_one(plan.root) for column in scan.layout}
-            for relation, columns in statement.system_scans:
-                if alone.isdisjoint(columns):
-                    relation.rows(tracking, context.info)  # notes what they are made of; the rows are kept
-            return plan, frozenset(uses)
+            return plan, frozenset(uses), bool(statement.system_scans)
         except TxndbError:
             block.use(
                 frozenset(uses)
