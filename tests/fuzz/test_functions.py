@@ -17,9 +17,7 @@ from hypothesis import strategies as st
 
 from tests.fuzz.budget import budget
 from tests.sql.types.cases import Argument, Case, evaluate
-from txndb.sql.functions.aggregates import all_aggregates
-from txndb.sql.functions.operator_table import OPERATORS
-from txndb.sql.functions.registry import FUNCTIONS
+from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import type_by_oid
 
@@ -150,14 +148,13 @@ def signatures() -> Iterator[tuple[str, str, tuple[int, ...], int | None]]:
     """Kind, name, argument types and the repeated last one's type of every row of both tables."""
     for name, functions in FUNCTIONS.items():
         for function in functions:
-            if set(_PSEUDO) & {*function.args, function.variadic}:
-                continue
-            yield "fn", name, function.args, function.variadic
+            if not set(_PSEUDO) & set(function.args):
+                yield "fn", name, function.args, function.variadic and function.variadic.oid
     for name, operators in OPERATORS.items():
         for operator in operators:
             if operator.args[0] not in _PSEUDO:
                 yield "op", name, operator.args, None
-    for name, aggregates in all_aggregates().items():
+    for name, aggregates in AGGREGATES.items():
         for aggregate in aggregates:
             if aggregate.args and not aggregate.prepare and not set(_PSEUDO) & set(aggregate.args):
                 yield "agg", name, aggregate.args, None

@@ -10,7 +10,7 @@ from tests.fuzz.test_functions import VALUES
 from tests.sql.harness import Database, rows, run_async
 from tests.sql.types.cases import context, from_source
 from txndb.errors import SqlError
-from txndb.sql.functions.operator_table import OPERATORS
+from txndb.sql.functions.registry import OPERATORS
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import type_by_oid
 

@@ -13,7 +13,7 @@ import pytest
 
 from txndb.errors import SqlError
 from txndb.sql.functions import arrays
-from txndb.sql.functions import rare as rarefunctions
+from txndb.sql.functions import math as math_functions
 from txndb.sql.types.numeric import decimals, longmath, numericmath
 from txndb.sql.types.numeric.templates import number_to_char
 from txndb.sql.types.text import strings
@@ -34,8 +34,8 @@ def soon(work: Callable[[], object]) -> object:
 def test_the_longest_numbers() -> None:
     assert soon(lambda: numericmath.sqrt(Decimal("1e131070"))) == Decimal("1e65535")
     assert soon(lambda: decimals.divide(LARGEST, Decimal(2))) == Decimal("5e131070")
-    assert soon(lambda: rarefunctions.factorial(32_177)) == decimals.multiply(
-        rarefunctions.factorial(32_176), Decimal(32_177)
+    assert soon(lambda: math_functions.factorial(32_177)) == decimals.multiply(
+        math_functions.factorial(32_176), Decimal(32_177)
     )
     almost_one = Decimal("0." + "9" * 2000)
     logarithm = soon(lambda: numericmath.log(almost_one, Decimal(10)))

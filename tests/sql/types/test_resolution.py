@@ -9,7 +9,6 @@ import pytest
 from tests.sql.types.cases import context, from_source
 from txndb.errors import SqlError
 from txndb.sql.functions import (
-    FunctionRow,
     common_type,
     is_aggregate,
     resolve_aggregate,
@@ -221,18 +220,6 @@ def test_functions_of_the_session_need_a_context() -> None:
     assert made.volatility == "v" and made.fn(ctx).hex() == "000102030405460788090a0b0c0d0e0f"
     assert parse_text(DATE, "tomorrow", ctx) == parse_text(DATE, "2024-01-02")
     assert parse_text(TIMESTAMP, "now", ctx) == parse_text(TIMESTAMP, "2024-01-01 01:00")
-
-
-def test_a_catalogue_adds_functions() -> None:
-    more = {
-        "answer": [FunctionRow((), INT4.oid, lambda: 42)],
-        "length": [FunctionRow((INT4.oid,), INT4.oid, abs)],
-    }
-    assert resolve_function("answer", [], more).fn() == 42
-    assert resolve_function("length", [INT4], more).fn is abs
-    assert resolve_function("length", [UNKNOWN], more).arg_types[0] in (TEXT, INT4)
-    with pytest.raises(SqlError):
-        resolve_function("answer", [])
 
 
 def test_variadic_arguments_keep_their_types() -> None:

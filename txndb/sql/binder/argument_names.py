@@ -1,32 +1,16 @@
-"""The built-in functions whose parameters have names in PostgreSQL, and their calls by name as calls by position."""
+"""Rewrite calls of built-in functions in named notation as positional calls."""
 
 from __future__ import annotations
-
-from typing import Final
 
 import msgspec
 
 from txndb.errors import sql_error
+from txndb.sql.functions.registry import PARAMETERS
 from txndb.sql.parse import ast
-
-_OF_PATHS: Final = ("exists", "match", "query", "query_array", "query_first")
-_PARAMETERS: Final = {
-    "make_interval": "years=0 months=0 weeks=0 days=0 hours=0 mins=0 secs=0",
-    "make_date": "year month day",
-    "make_time": "hour min sec",
-    "make_timestamp": "year month mday hour min sec",
-    "make_timestamptz": "year month mday hour min sec timezone",
-    "jsonb_set": "jsonb_in path replacement create_if_missing",
-    "jsonb_set_lax": "jsonb_in path replacement create_if_missing=true null_value_treatment",
-    "jsonb_insert": "jsonb_in path replacement insert_after",
-    "parse_ident": "str strict",
-    **{f"jsonb_path_{what}": "target path vars={} silent" for what in _OF_PATHS},
-}
-"""With the default of each that may be left out before another one; the last ones are left out by overloads."""
 
 
 def by_position(call: ast.FunctionCall) -> ast.FunctionCall:
-    """The call without names; 42883 where they are not the function's."""
+    """Turn `make_date(2024, day => 2, month => 1)` into `make_date(2024, 1, 2)`. An unknown name is 42883."""
     named: dict[str, ast.Expr] = {}
     args: list[ast.Expr] = []
     for arg in call.args:
@@ -39,7 +23,7 @@ def by_position(call: ast.FunctionCall) -> ast.FunctionCall:
             args.append(arg)
     if not named:
         return call
-    for parameter in _PARAMETERS.get(call.name[-1], "").split()[len(args) :]:
+    for parameter in PARAMETERS.get(call.name[-1], "").split()[len(args) :]:
         name, _, default = parameter.partition("=")
         if not named or not (default or name in named):
             break

@@ -19,8 +19,9 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROWID, FunctionDesc
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.functions import function_exists
 from txndb.sql.functions.json_records import populated, populated_rows
-from txndb.sql.functions.scalar import function_exists, missing
+from txndb.sql.functions.lookup import missing
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Each, Expr, MakeArray, Operand, SetCall, walk
 from txndb.sql.types.casts import can_coerce, find_cast

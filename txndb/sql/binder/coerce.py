@@ -19,7 +19,7 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.functions import resolve
-from txndb.sql.functions.extensions import EXTENSION_NAMES
+from txndb.sql.functions.registry import EXTENSION_NAMES
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
 from txndb.sql.types import format_text, parse_text

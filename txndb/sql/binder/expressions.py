@@ -41,7 +41,7 @@ from txndb.sql.binder.views import star_text
 from txndb.sql.binder.windows import Windows, bind_call, is_window_function
 from txndb.sql.bridge import yield_point
 from txndb.sql.functions.arrays import accumulated
-from txndb.sql.functions.ordered_sets import ORDERED_SETS
+from txndb.sql.functions.registry import ORDERED_SETS
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import WithPart
 from txndb.sql.plan.expr import (

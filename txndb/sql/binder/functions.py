@@ -1,14 +1,14 @@
-"""Operators, functions and aggregates as bound expressions: the planner's door to `txndb.sql.types`."""
+"""Bind literals and the calls of built-in operators, functions and aggregates."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql import functions as builtin
 from txndb.sql import types
 from txndb.sql.binder.argument_names import by_position
@@ -16,19 +16,25 @@ from txndb.sql.binder.coerce import coerce, common_type, resolve_type_name, type
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.virtual import CatalogFunction, untracked
+from txndb.sql.functions.definition import Builtin, Operator
 from txndb.sql.functions.json_records import ROW_FUNCTIONS, row_reader
-from txndb.sql.functions.srf import SETS, resolve_set
+from txndb.sql.functions.lookup import missing, resolve_set
+from txndb.sql.functions.registry import SET_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Untyped, columns_of
 from txndb.sql.types import bits
 from txndb.sql.types.core import (
+    BIT,
     BOOL,
+    INT2,
     INT4,
     INT8,
+    INTERVAL,
     MULTIRANGES,
     NAME,
     NUMERIC,
     RECORD,
+    REGCLASS,
     TEXT,
     TIMESTAMP,
     TIMESTAMPTZ,
@@ -41,9 +47,8 @@ from txndb.sql.types.core import (
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.ordering import compares, group_key
 
-BIT: Final = type_by_oid(bits.BIT)
 INT4_MAX: Final = 2**31 - 1
-_INTEGERS: Final = {20, 21, 23}
+_INTEGERS: Final = {INT2.oid, INT4.oid, INT8.oid}
 
 
 def source_namespace() -> Mapping[str, Any]:
@@ -83,26 +88,30 @@ def negative_literal(node: ast.Literal) -> Expr | None:
     return None
 
 
-def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) -> Expr:
-    """The operator's call with its arguments coerced."""
-    found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
-    args = (right,) if left is None else (left, right)
-    coerced = tuple(
-        coerce(st, a, t, "i") if a.type.oid != t.oid else a
-        for a, t in zip(args, found.arg_types, strict=True)
-    )
+def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> tuple[Expr, ...]:
+    pairs = zip(args, found.arg_types, strict=True)
+    return tuple(coerce(st, arg, type_, "i") if arg.type.oid != type_.oid else arg for arg, type_ in pairs)
+
+
+def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Call:
     return Call(
         found.result,
         found.name,
-        coerced,
+        _coerce_arguments(st, args, found),
         found.fn,
         found.source,
         found.strict,
         found.volatility,
         found.needs,
-        operator=True,
+        operator=isinstance(found, Operator),
         never_null=found.never_null,
     )
+
+
+def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) -> Expr:
+    """Bind an operator and coerce its operands."""
+    found = builtin.resolve_operator(name, left.type if left is not None else None, right.type)
+    return _call(st, (right,) if left is None else (left, right), found)
 
 
 def without_time_zone(st: BindContext, call: Expr) -> Expr:
@@ -180,7 +189,7 @@ def _is_alike(one: SqlType, other: SqlType) -> bool:
 def make_function(
     st: BindContext, name: str, args: list[Expr], schema: tuple[str, ...], *, variadic: bool = False
 ) -> Expr:
-    """The function's call with its arguments coerced."""
+    """Bind a call of a built-in function and coerce its arguments."""
     if schema and schema[-1] not in ("pg_catalog", "public", "information_schema"):
         raise sql_error("3F000", f'schema "{schema[-1]}" does not exist')
     found = st.virtual.find_function(name, len(args))
@@ -189,21 +198,7 @@ def make_function(
             raise FeatureNotSupportedError(f"{name}() returns a set, which is supported in FROM only")
         return _catalog_call(st, name, args, found)
     resolve = builtin.resolve_variadic if variadic else builtin.resolve_function
-    resolved = resolve(name, [a.type for a in args])
-    coerced = tuple(
-        coerce(st, a, t, "i") if a.type.oid != t.oid else a
-        for a, t in zip(args, resolved.arg_types, strict=True)
-    )
-    return Call(
-        resolved.result,
-        name,
-        coerced,
-        resolved.fn,
-        resolved.source,
-        resolved.strict,
-        resolved.volatility[0],
-        resolved.needs,
-    )
+    return _call(st, args, resolve(name, [a.type for a in args]))
 
 
 def _catalog_call(st: BindContext, name: str, args: list[Expr], found: Any) -> Expr:
@@ -229,17 +224,21 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: Any) -> E
 
 
 def identity_value(st: BindContext, sequence_id: int) -> Expr:
-    """The next one of an identity column, for which nobody needs a right on its sequence."""
-    return _catalog_call(st, "nextval", [Const(type_by_oid(2205), sequence_id)], _IDENTITY)
+    """Bind the next value of an identity column, which needs no privilege on the sequence."""
+    return _catalog_call(st, "nextval", [Const(REGCLASS, sequence_id)], _IDENTITY)
 
 
 _IDENTITY = CatalogFunction(
-    "nextval", (2205,), 20, lambda c, oid: c.sequences.nextval(c.catalog.by_id(oid)), volatile=True
+    "nextval",
+    (REGCLASS.oid,),
+    INT8.oid,
+    lambda c, oid: c.sequences.nextval(c.catalog.by_id(oid)),
+    volatile=True,
 )
 
 
 def value_function(st: BindContext, node: ast.SqlValueFunction) -> Expr:
-    """`current_timestamp` and its kin."""
+    """Bind a function that is written without parentheses, such as `current_timestamp`."""
     name = node.name
     if name in ("current_user", "user", "session_user", "current_role", "system_user"):
         role_id = st.info.session_role_id if name in ("session_user", "system_user") else st.info.role_id
@@ -271,7 +270,7 @@ def is_aggregate(name: str) -> bool:
 
 
 GATHER: Final = "\0gather"
-"""The aggregate whose value is all its arguments, for `folding`. No statement can spell it."""
+"""The name of an aggregate that returns all its input, for user-defined aggregates. SQL cannot spell it."""
 
 
 def _gather(rows: list[tuple[Any, ...]], *values: Any) -> list[tuple[Any, ...]]:
@@ -293,13 +292,10 @@ def make_aggregate(
             "42809", f"{name}(*) must be used to call a parameterless aggregate function", position=node.pos
         )
     if name == GATHER:
-        spec = builtin.Aggregate(name, RECORD, (), list, _gather, tuple, strict=False)
+        spec = builtin.Aggregate(name, (), RECORD, _gather, init=list, final=tuple, strict=False)
         return Aggregate(RECORD, name, tuple(args), spec, node.distinct, condition, order)
     found = builtin.resolve_aggregate(name, [a.type for a in args])
-    coerced = tuple(
-        coerce(st, a, t, "i") if a.type.oid != t.oid else a
-        for a, t in zip(args, found.arg_types, strict=True)
-    )
+    coerced = _coerce_arguments(st, args, found)
     if found.prepare:
         coerced = (make_function(st, found.prepare, list(coerced), ()),)
     return Aggregate(found.result, name, coerced, found, node.distinct, condition, order)
@@ -307,9 +303,9 @@ def make_aggregate(
 
 # --- functions in FROM
 
-SET_RETURNING: Final = frozenset(("generate_series", "unnest", "generate_subscripts", *SETS, *ROW_FUNCTIONS))
+SET_RETURNING: Final = frozenset((*SET_FUNCTIONS, *ROW_FUNCTIONS))
 CATALOG_ROWS: Final = "catalog rows"
-"""The executor's name for a set-returning catalogue function: its one argument is the list of rows."""
+"""The executor's name for a set-returning catalog function: its one argument is the list of rows."""
 
 
 def is_set_returning(st: BindContext, name: str, count: int) -> bool:
@@ -321,7 +317,7 @@ def is_set_returning(st: BindContext, name: str, count: int) -> bool:
 def catalog_rows(
     st: BindContext, name: str, args: list[Expr]
 ) -> tuple[tuple[Expr, ...], list[tuple[SqlType, str]]] | None:
-    """The argument and result columns of a set-returning catalogue function; None when it is another function."""
+    """The argument and result columns of a set-returning catalog function; None when it is another function."""
     found = st.virtual.find_function(name, len(args))
     if found is None or not found.columns:
         return None
@@ -347,7 +343,7 @@ def defined_rows(
         message = 'a column definition list is only allowed for functions returning "record"'
         raise sql_error("42601", message, position=definitions[0].pos)
     columns = [(d.name, resolve_type_name(st, d.type)) for d in definitions]
-    arg = coerce(st, given[0], type_by_oid(ROW_FUNCTIONS[name][0]), "i")
+    arg = coerce(st, given[0], ROW_FUNCTIONS[name][0], "i")
     rows = Call(RECORD, name, (arg,), row_reader(name, columns), None, True, "s", "session")
     return CATALOG_ROWS, (rows,), [(type_, column) for column, type_ in columns]
 
@@ -366,37 +362,32 @@ def bind_set(
 def set_returning(
     st: BindContext, name: str, args: list[Expr], position: int
 ) -> tuple[tuple[Expr, ...], list[tuple[SqlType, str]]]:
-    """A set-returning function's coerced arguments and result columns."""
+    """Return the coerced arguments and the result columns of a set-returning function."""
     if name in ROW_FUNCTIONS:
         message = 'a column definition list is required for functions returning "record"'
         raise sql_error("42601", message, position=position)
     if name == "unnest" and len(args) == 1 and args[0].type.oid in MULTIRANGES:
         one = type_by_oid(MULTIRANGES[args[0].type.oid])
         args = [Call(array_of(one), "ranges of", (args[0],), multiranges.members)]
-    if name in SETS:
-        found = resolve_set(name, [a.type for a in args])
-        given = [coerce(st, a, t, "i") for a, t in zip(args, found.arg_types, strict=True)]
-        return tuple(given), list(found.columns)
-    if name == "unnest" and len(args) == 1:
-        element = element_of(args[0].type)
-        if element is None:
-            raise sql_error(
-                "42883", f"function unnest({type_display(args[0].type)}) does not exist", position=position
-            )
-        return tuple(args), [(element, "unnest")]
-    if name == "generate_subscripts" and len(args) in (2, 3):
-        target = [args[0], *(coerce(st, a, t, "i") for a, t in zip(args[1:], (INT4, BOOL), strict=False))]
-        return tuple(target), [(INT4, name)]
-    if name == "generate_series" and len(args) in (2, 3):
-        if args[0].type.category == "D" or (len(args) == 3 and args[2].type.oid == 1186):
-            stamp = TIMESTAMPTZ if any(a.type.oid == 1184 for a in args[:2]) else TIMESTAMP
-            bounds = [coerce(st, a, stamp, "i") for a in args[:2]]
-            step = coerce(st, args[2], type_by_oid(1186), "i") if len(args) == 3 else None
-            return tuple([*bounds, *([step] if step is not None else [])]), [(stamp, name)]
-        target_type = common_type([a.type for a in args], name)
-        if target_type.oid not in (20, 23, 1700):
-            target_type = INT4 if target_type.oid in (21, 25) else target_type
-        if target_type.oid in (20, 23, 1700):
-            return tuple(coerce(st, a, target_type, "i") for a in args), [(target_type, name)]
-    names = ", ".join(type_display(a.type) for a in args)
-    raise sql_error("42883", f"function {name}({names}) does not exist", position=position)
+    given = tuple(arg.type for arg in args)
+    try:
+        if name == "unnest" and given == (UNKNOWN,):
+            raise missing(name, given)
+        found = resolve_set(name, _series_types(given) if name == "generate_series" else given)
+    except SqlError as error:
+        error.position = position
+        raise
+    if name == "unnest":  # The result keeps the modifier of the elements.
+        return tuple(args), [(element_of(given[0]) or found.result, name)]
+    return _coerce_arguments(st, args, found), list(found.columns)
+
+
+def _series_types(given: tuple[SqlType, ...]) -> tuple[SqlType, ...]:
+    """Choose the overload of generate_series. Unlike PostgreSQL, this accepts smallints and untyped literals."""
+    if len(given) == 3 and (given[0].category == "D" or given[2].oid == INTERVAL.oid):
+        stamp = TIMESTAMPTZ if TIMESTAMPTZ.oid in (given[0].oid, given[1].oid) else TIMESTAMP
+        return stamp, stamp, INTERVAL
+    if len(given) not in (2, 3) or given[0].category == "D":
+        return given
+    common = common_type(list(given), "generate_series").base
+    return (INT4,) * len(given) if common in (INT2, TEXT) else given

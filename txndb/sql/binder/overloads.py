@@ -20,8 +20,8 @@ from txndb.sql.binder.functions import SET_RETURNING, set_returning
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, FunctionDesc
 from txndb.sql.functions import function_exists, resolve
+from txndb.sql.functions.lookup import not_unique
 from txndb.sql.functions.registry import FUNCTIONS
-from txndb.sql.functions.scalar import not_unique
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
 from txndb.sql.types.core import ANY, SqlType, type_by_oid
@@ -100,7 +100,7 @@ def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) ->
     if found is not None:
         return found.arg_oids
     for row in FUNCTIONS.get(name, ()):
-        if row.variadic == ANY.oid and len(row.args) <= len(actual):  # it takes all, and matches none exactly
+        if row.variadic == ANY and len(row.args) <= len(actual):  # it takes all, and matches none exactly
             return row.args + (ANY.oid,) * (len(actual) - len(row.args))
     with suppress(TxndbError):
         if name in SET_RETURNING:

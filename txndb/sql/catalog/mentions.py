@@ -18,8 +18,7 @@ from txndb.lexical import IDENTIFIER
 from txndb.sql.catalog.descriptors import Descriptor
 from txndb.sql.catalog.names import quote_identifier, split_name
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.functions.extensions import EXTENSION_NAMES
-from txndb.sql.functions.registry import FUNCTIONS
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTIONS
 from txndb.sql.parse import ast, parse
 from txndb.sql.types.core import all_types
 

@@ -41,7 +41,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.stored import DOTTED_NAME
-from txndb.sql.functions.scalar import function_exists
+from txndb.sql.functions import function_exists
 from txndb.sql.optimizer.routine_bodies import bind_when, plan_sql_body
 from txndb.sql.parse import ast, parse
 from txndb.sql.parse.tokens import end_before, tokenize

@@ -21,7 +21,7 @@ from txndb.encoding.generated import define
 from txndb.encoding.rows import count_rows, join_pages, join_rows, part_decoder, rows_apart
 from txndb.sql import types
 from txndb.sql.executor.codegen import Codegen
-from txndb.sql.functions.aggregates import resolve_aggregate
+from txndb.sql.functions import resolve_aggregate
 from txndb.sql.plan.expr import Aggregate, Call, Expr, columns_of, walk
 from txndb.sql.types import group_key
 from txndb.sql.types.core import SqlType

@@ -1,16 +1,17 @@
-"""The built-in functions, operators and aggregates, and the resolution of their overloads."""
+"""The built-in functions, operators and aggregates.
 
-from txndb.sql.functions.aggregates import Aggregate, is_aggregate, resolve_aggregate
-from txndb.sql.functions.operators import Operator, resolve_operator
-from txndb.sql.functions.registry import FunctionRow
+Each is declared by one record (`definition`) in the `BUILTINS` of its subject's module. `registry` collects the records
+by name, and `lookup` finds the overload that a call means.
+"""
+
+from txndb.sql.functions.definition import Aggregate, Function
+from txndb.sql.functions.lookup import resolve_aggregate, resolve_function, resolve_operator, resolve_variadic
+from txndb.sql.functions.registry import function_exists, is_aggregate
 from txndb.sql.functions.resolve import common_type
-from txndb.sql.functions.scalar import Function, function_exists, resolve_function, resolve_variadic
 
 __all__ = [
     "Aggregate",
     "Function",
-    "FunctionRow",
-    "Operator",
     "common_type",
     "function_exists",
     "is_aggregate",

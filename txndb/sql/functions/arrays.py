@@ -1,90 +1,84 @@
-"""Array values (lists) under operators and functions: comparison, containment, concatenation, access.
+"""The operators, functions and aggregates of arrays, and subscripting.
 
-An empty array has no dimensions. NULL elements are None. Subscripts start at 1, unless it is a `BoundedArray`.
+An array is a list, with None for NULL elements. An empty array has no dimensions. Subscripts start at 1, unless the
+list is a `BoundedArray`.
 """
 
 from __future__ import annotations
 
 import itertools
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
-from txndb.sql.types.core import TEXT, SqlType, element_of
-from txndb.sql.types.ordering import elements, group_key, lower_bounds, shape, sort_key
+from txndb.sql.functions.definition import (
+    Aggregate,
+    Builtin,
+    Function,
+    Generic,
+    Implementation,
+    Operator,
+    SetFunction,
+    Types,
+    collect,
+    identity,
+    with_types,
+)
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import (
+    ANYARRAY,
+    ANYCOMPATIBLE,
+    ANYCOMPATIBLEARRAY,
+    ANYELEMENT,
+    ANYNONARRAY,
+    BOOL,
+    INT4,
+    TEXT,
+    array_of,
+    element_of,
+)
+from txndb.sql.types.ordering import Key, elements, group_key, lower_bounds, shape, sort_key
+from txndb.sql.types.text import strings
+from txndb.sql.types.textio import text_formatter
 
 ELEMENTS_MAX: Final = 16 * 1024 * 1024
-"""Of arrays that are put together; a query that doubles one must not fill the node's memory."""
+"""The size limit of computed arrays. A query that keeps doubling one must not fill the node's memory."""
 
 _ONE: Final[list[int]] = []
-"""Stands for lower bounds of 1."""
+"""The default of array_fill's lower bounds, which are then 1."""
 
 
-def identity(value: Any) -> Any:
-    return value
+def _by_equality(fn: Implementation) -> Generic:
+    """Adapt `fn`, whose first argument is the function that gives an element's equality key, or None for NULL."""
+
+    def specialize(types: Types) -> Implementation:
+        key = group_key(element_of(types[0]) or TEXT) or identity
+        return partial(fn, lambda item: None if item is None else key(item))
+
+    return Generic(specialize)
 
 
-Build = Callable[[tuple[SqlType, ...]], tuple[Callable[..., Any], str | None]]
+def _contains(key: Key, a: list[Any], b: list[Any]) -> bool:
+    """Implement a @> b. No array contains a NULL."""
+    wanted = set(map(key, elements(b)))
+    return None not in wanted and wanted.issubset(map(key, elements(a)))
 
 
-def comparer(test: Callable[[Any, Any], bool]) -> Build:
-    """A comparison operator on arrays of whatever element type."""
-
-    def build(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-        key = sort_key(arg_types[0]) or identity
-        return (lambda a, b: test(key(a), key(b))), None
-
-    return build
-
-
-def _element_key(array: SqlType) -> Callable[[Any], Any]:
-    """What elements are equal by; a NULL stays None, which equals no other element's key."""
-    key = group_key(element_type(array)) or identity
-    return lambda item: None if item is None else key(item)
-
-
-def _keyed(arg_types: tuple[SqlType, ...]) -> Callable[[list[Any]], list[Any]]:
-    key = _element_key(arg_types[0])
-    return lambda value: [key(item) for item in elements(value) if item is not None]
-
-
-def build_contains(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    """a @> b: every element of b is in a (a NULL element is in nothing)."""
-    keyed = _keyed(arg_types)
-
-    def contains(a: list[Any], b: list[Any]) -> bool:
-        have = set(keyed(a))
-        return None not in elements(b) and all(item in have for item in keyed(b))
-
-    return contains, None
-
-
-def build_contained(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    contains, _ = build_contains(arg_types)
-    return (lambda a, b: contains(b, a)), None
-
-
-def build_overlaps(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    """a && b: some element is in both."""
-    keyed = _keyed(arg_types)
-
-    def overlaps(a: list[Any], b: list[Any]) -> bool:
-        have = set(keyed(a))
-        return any(item in have for item in keyed(b))
-
-    return overlaps, None
+def _overlaps(key: Key, a: list[Any], b: list[Any]) -> bool:
+    return not (set(map(key, elements(a))) - {None}).isdisjoint(map(key, elements(b)))
 
 
 def depth(value: Any) -> int:
-    """The number of dimensions; 0 for an empty array."""
+    """Return the number of dimensions."""
     return len(shape(value))
 
 
 def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
-    """array || array, of equal depth or one being an element of the other; NULL is an empty array."""
+    """Implement array || array. Their depths may differ by one, and NULL counts as an empty array."""
     if a is None or b is None:
         return b if a is None else a
     if not a or not b:
@@ -109,12 +103,12 @@ def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
 
 
 def _dimensions(value: list[Any]) -> tuple[tuple[int, int], ...]:
-    """The lower bound and the size of each dimension."""
+    """Return the lower bound and the size of each dimension."""
     return tuple(zip(lower_bounds(value), shape(value), strict=True))
 
 
 def accumulated(items: list[Any] | None) -> list[Any] | None:
-    """The array that array_agg and ARRAY(subquery) make of arrays, none of which may be NULL or empty."""
+    """Combine arrays as array_agg and ARRAY(subquery) do. None of them may be NULL or empty."""
     if items is None:
         return None
     for item in items:
@@ -127,7 +121,7 @@ def accumulated(items: list[Any] | None) -> list[Any] | None:
 
 
 def array_of_arrays(items: list[Any]) -> list[Any]:
-    """ARRAY[…] of arrays, which must all have the same dimensions; of empty ones it is empty."""
+    """Implement ARRAY[…] over arrays, which must all have the same dimensions."""
     shapes = {_dimensions(item or []) for item in items}
     if len(shapes) > 1:
         message = "multidimensional arrays must have array expressions with matching dimensions"
@@ -146,46 +140,23 @@ def prepend(item: Any, b: list[Any] | None) -> list[Any]:
 
 
 def _flat(value: list[Any] | None) -> list[Any]:
-    """An array that single elements can be added to; NULL is an empty one."""
+    """Check that an element can be added to the array. NULL counts as an empty array."""
     if value and isinstance(value[0], list):
         raise sql_error("22000", "argument must be empty or one-dimensional array")
     return value or []
 
 
-def length(value: list[Any], dimension: int) -> int | None:
-    """array_length(a, n)."""
-    sizes = shape(value)
-    return sizes[dimension - 1] if 1 <= dimension <= len(sizes) else None
+def _per_dimension(pick: Callable[[int, int], int], value: list[Any], dimension: int) -> int | None:
+    found = _dimensions(value)
+    return pick(*found[dimension - 1]) if 1 <= dimension <= len(found) else None
 
 
-def lower_bound(value: list[Any], dimension: int) -> int | None:
-    """array_lower(a, n)."""
-    lower = lower_bounds(value)
-    return lower[dimension - 1] if 1 <= dimension <= len(lower) else None
-
-
-def upper_bound(value: list[Any], dimension: int) -> int | None:
-    """array_upper(a, n)."""
-    low, size = lower_bound(value, dimension), length(value, dimension)
-    return None if low is None or size is None else low + size - 1
-
-
-def dimensions_text(value: list[Any]) -> str | None:
-    """array_dims(a): `[1:2][1:3]`."""
-    pairs = zip(lower_bounds(value), shape(value), strict=True)
-    return "".join(f"[{low}:{low + size - 1}]" for low, size in pairs) or None
-
-
-def cardinality(value: list[Any]) -> int:
-    return len(elements(value))
-
-
-def dimensions(value: list[Any]) -> int | None:
-    return depth(value) or None
+def _dimensions_text(value: list[Any]) -> str | None:
+    return "".join(f"[{low}:{low + size - 1}]" for low, size in _dimensions(value)) or None
 
 
 def element(value: list[Any], *subscripts: int) -> Any:
-    """a[i][j]…; NULL outside the bounds or with too few or many subscripts."""
+    """Return a[i][j]…, or NULL if a subscript is out of bounds or their number is wrong."""
     if len(subscripts) != depth(value):
         return None
     found: Any = value
@@ -197,13 +168,13 @@ def element(value: list[Any], *subscripts: int) -> Any:
 
 
 Pattern = tuple[tuple[bool, bool], ...]
-"""Of each subscript of a slice, whether its lower and its upper bound are written."""
+"""For each subscript of a slice, whether its lower and its upper bound are given."""
 
 
 def _slice_bounds(
     pattern: Pattern, given: Sequence[int], default: Sequence[tuple[int | None, int | None]]
 ) -> list[tuple[int | None, int | None]]:
-    """The bounds given, with the array's own for what is left out."""
+    """Return the given bounds, completed by the array's own."""
     left = iter(given)
     found: list[tuple[int | None, int | None]] = []
     for at, (has_low, has_high) in enumerate(pattern):
@@ -218,7 +189,7 @@ def _own_bounds(value: list[Any]) -> list[tuple[int | None, int | None]]:
 
 @lru_cache(maxsize=256)
 def slicer(pattern: Pattern) -> Callable[..., list[Any]]:
-    """a[l:u]…, whose own subscripts begin at 1. What lies outside of the array is left out."""
+    """Make the function for a[l:u]…, which clips the slice to the array and numbers it from 1."""
 
     def cut(value: Any, bounds: list[tuple[int, int]]) -> list[Any]:
         (start, end), *rest = bounds
@@ -248,7 +219,7 @@ def _subscript_error(message: str) -> Exception:
 
 
 def _extended(value: list[Any], low: int, high: int) -> tuple[list[Any], int]:
-    """A one-dimensional array that reaches from `low` to `high` at least, filled with NULLs, and its lower bound."""
+    """Pad a one-dimensional array with NULLs to cover `low` to `high`. Also return its new lower bound."""
     first = lower_bounds(value)[0]
     size = max(high, first + len(value) - 1) - min(low, first) + 1
     if size > ELEMENTS_MAX:
@@ -258,7 +229,7 @@ def _extended(value: list[Any], low: int, high: int) -> tuple[list[Any], int]:
 
 
 def set_element(value: list[Any] | None, item: Any, *subscripts: int | None) -> list[Any]:
-    """`a[i][j]… = item`."""
+    """Implement `a[i][j]… = item`."""
     wanted = [subscript for subscript in subscripts if subscript is not None]
     if len(wanted) < len(subscripts):
         raise sql_error("22004", "array subscript in assignment must not be null")
@@ -294,7 +265,7 @@ def _replaced(value: Any, path: list[int], item: Any) -> Any:
 
 @lru_cache(maxsize=256)
 def slice_setter(pattern: Pattern) -> Callable[..., list[Any] | None]:
-    """`a[l:u]… = items`; NULL changes nothing."""
+    """Make the function for `a[l:u]… = items`. Assigning NULL changes nothing."""
 
     def put(value: list[Any] | None, items: list[Any] | None, *given: int | None) -> list[Any] | None:
         if items is None:
@@ -337,26 +308,21 @@ def slice_setter(pattern: Pattern) -> Callable[..., list[Any] | None]:
 
 
 def _shaped(items: Iterator[Any], sizes: Sequence[int]) -> list[Any]:
-    """Elements in storage order as an array of these dimensions."""
+    """Arrange elements that are in storage order into an array of these sizes."""
     if len(sizes) == 1:
         return list(itertools.islice(items, sizes[0]))
     return [_shaped(items, sizes[1:]) for _ in range(sizes[0])]
 
 
 def fill(item: Any, sizes: list[int] | None, lower: list[int] | None = _ONE) -> list[Any]:
-    """array_fill(x, dimensions [, lower bounds])."""
+    """Implement array_fill(x, dimensions [, lower bounds])."""
     if sizes is None or lower is None:
         raise sql_error("22004", "dimension array or low bound array cannot be null")
     if None in sizes or None in lower:
         raise sql_error("22004", "dimension values cannot be null")
-    if depth(sizes) > 1:
-        raise sql_error(
-            "2202E", "wrong number of array subscripts", detail="Dimension array must be one dimensional."
-        )
-    if depth(lower) > 1:
-        raise sql_error(
-            "2202E", "wrong number of array subscripts", detail="Dimension array must be one dimensional."
-        )
+    if depth(sizes) > 1 or depth(lower) > 1:
+        detail = "Dimension array must be one dimensional."
+        raise sql_error("2202E", "wrong number of array subscripts", detail=detail)
     if lower is not _ONE and len(lower) != len(sizes):
         detail = "Low bound array has different size than dimensions array."
         raise sql_error("2202E", "wrong number of array subscripts", detail=detail)
@@ -368,78 +334,107 @@ def fill(item: Any, sizes: list[int] | None, lower: list[int] | None = _ONE) -> 
 
 
 def trim(value: list[Any], count: int) -> list[Any]:
-    """trim_array(a, n)."""
     if not 0 <= count <= len(value):
         raise sql_error("2202E", f"number of elements to trim must be between 0 and {len(value)}")
     return list(value[: len(value) - count])
 
 
-def build_position(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    """array_position(a, x [, start]): NULL is found as a value."""
-    key = _element_key(arg_types[0])
-
-    def position(value: list[Any] | None, item: Any, start: int | None = 1) -> int | None:
-        if not value:
-            return None
-        if isinstance(value[0], list):
-            raise sql_error("0A000", "searching for elements in multidimensional arrays is not supported")
-        if item is None and None not in value:
-            return None
-        if start is None:
-            raise sql_error("22004", "initial position must not be null")
-        wanted, first = key(item), max(start, 1) - 1
-        low = lower_bounds(value)[0]
-        return next((at + low for at in range(first, len(value)) if key(value[at]) == wanted), None)
-
-    return position, None
+def _position(key: Key, value: list[Any] | None, item: Any, start: int | None = 1) -> int | None:
+    """Implement array_position, which finds NULL like any other value."""
+    if not value:
+        return None
+    if isinstance(value[0], list):
+        raise sql_error("0A000", "searching for elements in multidimensional arrays is not supported")
+    if item is None and None not in value:
+        return None
+    if start is None:
+        raise sql_error("22004", "initial position must not be null")
+    wanted, first, low = key(item), max(start, 1) - 1, lower_bounds(value)[0]
+    return next((at + low for at in range(first, len(value)) if key(value[at]) == wanted), None)
 
 
-def build_positions(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    """array_positions(a, x)."""
-    key = _element_key(arg_types[0])
-
-    def positions(value: list[Any] | None, item: Any) -> list[int] | None:
-        if not value:
-            return None if value is None else []
-        if isinstance(value[0], list):
-            raise sql_error("0A000", "searching for elements in multidimensional arrays is not supported")
-        wanted, low = key(item), lower_bounds(value)[0]
-        return [at for at, have in enumerate(value, low) if key(have) == wanted]
-
-    return positions, None
+def _positions(key: Key, value: list[Any] | None, item: Any) -> list[int] | None:
+    if not value:
+        return None if value is None else []
+    if isinstance(value[0], list):
+        raise sql_error("0A000", "searching for elements in multidimensional arrays is not supported")
+    wanted = key(item)
+    return [at for at, have in enumerate(value, lower_bounds(value)[0]) if key(have) == wanted]
 
 
-def build_replace(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    """array_replace(a, old, new)."""
-    key = _element_key(arg_types[0])
+def _replace(key: Key, value: list[Any] | None, old: Any, new: Any) -> list[Any] | None:
+    wanted = key(old)
 
-    def replace(value: list[Any] | None, old: Any, new: Any) -> list[Any] | None:
-        if not value:
-            return value
-        wanted = key(old)
+    def replace(items: list[Any]) -> list[Any]:
+        return [replace(i) if type(i) is list else new if key(i) == wanted else i for i in items]
 
-        def changed(items: list[Any]) -> list[Any]:
-            return [changed(i) if type(i) is list else new if key(i) == wanted else i for i in items]
-
-        return with_bounds(changed(value), lower_bounds(value))
-
-    return replace, None
+    return value and with_bounds(replace(value), lower_bounds(value))
 
 
-def build_remove(arg_types: tuple[SqlType, ...]) -> tuple[Callable[..., Any], str | None]:
-    key = _element_key(arg_types[0])
-
-    def remove(value: list[Any] | None, item: Any) -> list[Any] | None:
-        if not value:
-            return value
-        if isinstance(value[0], list):
-            raise sql_error("0A000", "removing elements from multidimensional arrays is not supported")
-        wanted = key(item)
-        return with_bounds([have for have in value if key(have) != wanted], lower_bounds(value))
-
-    return remove, None
+def _remove(key: Key, value: list[Any] | None, item: Any) -> list[Any] | None:
+    if value and isinstance(value[0], list):
+        raise sql_error("0A000", "removing elements from multidimensional arrays is not supported")
+    wanted = key(item)
+    return value and with_bounds([have for have in value if key(have) != wanted], lower_bounds(value))
 
 
-def element_type(array: SqlType) -> SqlType:
-    """The element type of an array type; TEXT for what has none."""
-    return element_of(array) or TEXT
+def _join(types: Types, ctx: EvalContext, value: Any, separator: str | None, null: str | None = None) -> Any:
+    if value is None or separator is None:
+        return None
+    show = text_formatter(element_of(types[0]) or TEXT, ctx)
+    texts = [null if v is None else show(v) for v in elements(value)]
+    return strings.join(separator, [t for t in texts if t is not None])
+
+
+def _width_bucket(types: Types, value: Any, thresholds: list[Any]) -> int:
+    if None in thresholds:
+        raise sql_error("22004", "thresholds array must not contain NULLs")
+    if thresholds and isinstance(thresholds[0], list):
+        raise sql_error("2202E", "thresholds must be one-dimensional array")
+    key = sort_key(types[0]) or identity
+    return bisect_right(thresholds, key(value), key=key)
+
+
+def _subscripts(
+    types: Types, value: list[Any], dimension: int, reverse: bool = False
+) -> Iterator[tuple[int]]:
+    if 1 <= dimension <= depth(value):
+        low, size = _dimensions(value)[dimension - 1]
+        found = range(size) if types[0].is_vector else range(low, low + size)
+        yield from zip(reversed(found) if reverse else found)
+
+
+_ARRAY, _ITEM, _INTEGERS = ANYCOMPATIBLEARRAY, ANYCOMPATIBLE, array_of(INT4)
+_non_strict = partial(Function, strict=False)
+BUILTINS: Final[tuple[Builtin, ...]] = (
+    Operator("||", (_ARRAY, _ARRAY), _ARRAY, concatenate, strict=False),
+    Operator("||", (_ARRAY, _ITEM), _ARRAY, append, strict=False),
+    Operator("||", (_ITEM, _ARRAY), _ARRAY, prepend, strict=False),
+    Operator("@>", (ANYARRAY, ANYARRAY), BOOL, _by_equality(_contains)),
+    Operator("<@", (ANYARRAY, ANYARRAY), BOOL, _by_equality(lambda key, a, b: _contains(key, b, a))),
+    Operator("&&", (ANYARRAY, ANYARRAY), BOOL, _by_equality(_overlaps)),
+    _non_strict("array_cat", (_ARRAY, _ARRAY), _ARRAY, concatenate),
+    _non_strict("array_append", (_ARRAY, _ITEM), _ARRAY, append),
+    _non_strict("array_prepend", (_ITEM, _ARRAY), _ARRAY, prepend),
+    _non_strict("array_position", (_ARRAY, _ITEM, INT4), INT4, _by_equality(_position), optional=1),
+    _non_strict("array_positions", (_ARRAY, _ITEM), _INTEGERS, _by_equality(_positions)),
+    _non_strict("array_remove", (_ARRAY, _ITEM), _ARRAY, _by_equality(_remove)),
+    _non_strict("array_replace", (_ARRAY, _ITEM, _ITEM), _ARRAY, _by_equality(_replace)),
+    _non_strict("array_fill", (ANYELEMENT, _INTEGERS, _INTEGERS), ANYARRAY, fill, optional=1),
+    Function("trim_array", (ANYARRAY, INT4), ANYARRAY, trim),
+    Function("array_length", (ANYARRAY, INT4), INT4, partial(_per_dimension, lambda low, size: size)),
+    Function("array_lower", (ANYARRAY, INT4), INT4, partial(_per_dimension, lambda low, size: low)),
+    Function(
+        "array_upper", (ANYARRAY, INT4), INT4, partial(_per_dimension, lambda low, size: low + size - 1)
+    ),
+    Function("array_dims", (ANYARRAY,), TEXT, _dimensions_text),
+    Function("array_ndims", (ANYARRAY,), INT4, lambda value: depth(value) or None),
+    Function("cardinality", (ANYARRAY,), INT4, lambda value: len(elements(value))),
+    Function("array_to_string", (ANYARRAY, TEXT), TEXT, with_types(_join), needs="session"),
+    _non_strict("array_to_string", (ANYARRAY, TEXT, TEXT), TEXT, with_types(_join), needs="session"),
+    Function("width_bucket", (_ITEM, _ARRAY), INT4, with_types(_width_bucket)),
+    SetFunction("unnest", (ANYARRAY,), ANYELEMENT, lambda value: zip(elements(value))),
+    SetFunction("generate_subscripts", (ANYARRAY, INT4, BOOL), INT4, with_types(_subscripts), optional=1),
+    Aggregate("array_agg", (ANYNONARRAY,), ANYARRAY, collect, strict=False),
+    Aggregate("array_agg", (ANYARRAY,), ANYARRAY, collect, final=accumulated, strict=False),
+)

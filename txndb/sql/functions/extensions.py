@@ -1,35 +1,101 @@
-"""The functions of PostgreSQL's extensions pgcrypto, pg_trgm and uuid-ossp, as far as they are built in."""
+"""The functions and operators of the extensions citext, pg_trgm, pgcrypto and uuid-ossp, and gen_random_uuid."""
 
 from __future__ import annotations
 
-import hashlib
 import hmac
+import re
 import uuid
-from collections.abc import Callable
-from typing import Any, Final
+from array import array
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Final
 
 from txndb.errors import sql_error
+from txndb.sql.functions.bytea import digest
+from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, SetFunction
+from txndb.sql.functions.string import as_rows
+from txndb.sql.types import regexes
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.text import trigrams
+from txndb.sql.types.core import BOOL, BYTEA, CITEXT, FLOAT4, INT4, TEXT, TEXT_ARRAY, UUID
+from txndb.sql.types.lettercase import lower, upper
+from txndb.sql.types.text import patterns, regexfns, strings
 
-_TEXT, _BYTEA, _INT4, _UUID = 25, 17, 23, 2950
 _HASHES: Final = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
 _RANDOM_BYTES_MAX: Final = 1024
+_WORD: Final = re.compile(r"[^\W_]+")
 
 
-def _hash_named(name: str) -> str:
-    folded = name.lower()
-    if folded not in _HASHES:
+def _with_flag_i(fn: Implementation, flags_at: int = 2) -> Implementation:
+    return lambda *args: fn(*args[:flags_at], "i" + "".join(args[flags_at:]))
+
+
+def _split(value: str, separator: str) -> list[str]:
+    return re.split(re.escape(separator), value, flags=re.IGNORECASE) if separator else [value]
+
+
+def _split_part(value: str, separator: str, number: int) -> str | None:
+    parts = _split(value, separator)
+    return parts[number - 1] if 1 <= number <= len(parts) else None
+
+
+def _translate(value: str, old: str, new: str) -> str:
+    return strings.translate(strings.translate(value, lower(old), new), upper(old), new)
+
+
+def _citext() -> Iterator[Builtin]:
+    for right in (CITEXT, TEXT):
+        yield Operator("~~", (CITEXT, right), BOOL, patterns.ilike)
+        yield Operator("!~~", (CITEXT, right), BOOL, patterns.not_ilike)
+        yield Operator("~", (CITEXT, right), BOOL, regexes.regex_imatch)
+        yield Operator("!~", (CITEXT, right), BOOL, regexes.regex_no_imatch)
+    yield Function("strpos", (CITEXT, CITEXT), INT4, lambda a, b: strings.strpos(lower(a), lower(b)))
+    yield Function("replace", (CITEXT,) * 3, TEXT, lambda a, old, new: strings.join(new, _split(a, old)))
+    yield Function("split_part", (CITEXT, CITEXT, INT4), TEXT, _split_part)
+    args, split = (CITEXT, CITEXT, TEXT), _with_flag_i(regexfns.regexp_split_to_array)
+    yield Function("translate", args, TEXT, _translate)
+    yield Function("regexp_match", args, TEXT_ARRAY, _with_flag_i(regexfns.regexp_match), optional=1)
+    yield Function(
+        "regexp_replace", (*args, TEXT), TEXT, _with_flag_i(regexfns.regexp_replace, 3), optional=1
+    )
+    yield Function("regexp_split_to_array", args, TEXT_ARRAY, split, optional=1)
+    yield SetFunction("regexp_split_to_table", args, TEXT, as_rows(split), optional=1)
+    matches = as_rows(_with_flag_i(regexfns.regexp_matches))
+    yield SetFunction("regexp_matches", args, TEXT_ARRAY, matches, optional=1)
+
+
+def _trigrams(text: str) -> set[str]:
+    padded = {f"  {word} " for word in _WORD.findall(lower(text))}
+    return {word[at : at + 3] for word in padded for at in range(len(word) - 2)}
+
+
+def _real(value: float) -> float:
+    return array("f", (value,))[0]
+
+
+def _similarity(a: str, b: str) -> float:
+    """Return the share of their trigrams that two texts have in common."""
+    ones, others = _trigrams(a), _trigrams(b)
+    return _real(len(ones & others) / (len(ones | others) or 1))
+
+
+def _pg_trgm() -> Iterator[Builtin]:
+    yield Function("similarity", (TEXT, TEXT), FLOAT4, _similarity)
+    yield Function("show_trgm", (TEXT,), TEXT_ARRAY, lambda text: sorted(_trigrams(text)))
+    yield Operator("<->", (TEXT, TEXT), FLOAT4, lambda a, b: _real(1 - _similarity(a, b)))
+    yield Operator(
+        "%", (TEXT, TEXT), BOOL, lambda c, a, b: _similarity(a, b) >= c.similarity_threshold, needs="session"
+    )
+
+
+def _algorithm(name: str) -> str:
+    if name.lower() not in _HASHES:
         raise sql_error("22023", f'Cannot use "{name}": No such hash algorithm')
-    return folded
-
-
-def _digest(data: bytes, name: str) -> bytes:
-    return hashlib.new(_hash_named(name), data, usedforsecurity=False).digest()
+    return name.lower()
 
 
 def _hmac(data: bytes, key: bytes, name: str) -> bytes:
-    return hmac.new(key, data, _hash_named(name)).digest()
+    return hmac.digest(key, data, _algorithm(name))
 
 
 def _random_bytes(ctx: EvalContext, count: int) -> bytes:
@@ -38,48 +104,47 @@ def _random_bytes(ctx: EvalContext, count: int) -> bytes:
     return ctx.random_bytes(count)
 
 
-def _of_time(ctx: EvalContext) -> bytes:
-    """A version 1 UUID of a random node."""
+def _pgcrypto() -> Iterator[Builtin]:
+    yield Function("digest", (BYTEA, TEXT), BYTEA, lambda data, name: digest(_algorithm(name), data))
+    yield Function("digest", (TEXT, TEXT), BYTEA, lambda text, name: digest(_algorithm(name), text.encode()))
+    yield Function("hmac", (BYTEA, BYTEA, TEXT), BYTEA, _hmac)
+    yield Function(
+        "hmac", (TEXT,) * 3, BYTEA, lambda text, key, name: _hmac(text.encode(), key.encode(), name)
+    )
+    yield Function("gen_random_bytes", (INT4,), BYTEA, _random_bytes, needs="rand")
+
+
+def _uuid_v1(ctx: EvalContext) -> bytes:
+    """Return a version 1 UUID with a random node address."""
     ticks = ctx.now_us() * 10 + 0x01BFBE4F4A0D2000  # from 1582 to 2000, in units of 100 ns
     clock, node = ctx.random_bytes(2), bytearray(ctx.random_bytes(6))
-    node[0] |= 1  # no real one has that bit
+    node[0] |= 1  # No real address has the multicast bit.
     head = (ticks & 0xFFFFFFFF, ticks >> 32 & 0xFFFF, ticks >> 48 & 0x0FFF | 0x1000)
     return uuid.UUID(fields=(*head, clock[0] & 0x3F | 0x80, clock[1], int.from_bytes(node, "big"))).bytes
 
 
-def _named(make: Callable[[uuid.UUID, str], uuid.UUID]) -> Callable[[bytes, str], bytes]:
-    return lambda space, name: make(uuid.UUID(bytes=space), name).bytes
+def _uuid_v4(ctx: EvalContext) -> bytes:
+    return uuid.UUID(bytes=ctx.random_bytes(16), version=4).bytes
 
 
-def _constant(value: uuid.UUID) -> Callable[[], bytes]:
-    return lambda: value.bytes
+def _uuid_from_name(make: Callable[[uuid.UUID, str], uuid.UUID], namespace: bytes, name: str) -> bytes:
+    return make(uuid.UUID(bytes=namespace), name).bytes
 
 
-Function = tuple[str, tuple[int, ...], int, Callable[..., Any]]
-"""Name, types of the arguments and of the result, and what it does."""
+def _uuid_ossp() -> Iterator[Builtin]:
+    yield Function("uuid_generate_v1", (), UUID, _uuid_v1, needs="rand", aliases=("uuid_generate_v1mc",))
+    yield Function("uuid_generate_v3", (UUID, TEXT), UUID, partial(_uuid_from_name, uuid.uuid3))
+    yield Function("uuid_generate_v4", (), UUID, _uuid_v4, needs="rand")
+    yield Function("uuid_generate_v5", (UUID, TEXT), UUID, partial(_uuid_from_name, uuid.uuid5))
+    yield Function("uuid_nil", (), UUID, lambda: bytes(16))
+    yield Function("uuid_ns_dns", (), UUID, lambda: uuid.NAMESPACE_DNS.bytes)
+    yield Function("uuid_ns_url", (), UUID, lambda: uuid.NAMESPACE_URL.bytes)
+    yield Function("uuid_ns_oid", (), UUID, lambda: uuid.NAMESPACE_OID.bytes)
+    yield Function("uuid_ns_x500", (), UUID, lambda: uuid.NAMESPACE_X500.bytes)
 
-FUNCTIONS: Final[tuple[Function, ...]] = (
-    ("digest", (_BYTEA, _TEXT), _BYTEA, _digest),
-    ("digest", (_TEXT, _TEXT), _BYTEA, lambda text, name: _digest(text.encode(), name)),
-    ("hmac", (_BYTEA, _BYTEA, _TEXT), _BYTEA, _hmac),
-    ("hmac", (_TEXT, _TEXT, _TEXT), _BYTEA, lambda t, key, name: _hmac(t.encode(), key.encode(), name)),
-    ("uuid_nil", (), _UUID, _constant(uuid.UUID(int=0))),
-    ("uuid_ns_dns", (), _UUID, _constant(uuid.NAMESPACE_DNS)),
-    ("uuid_ns_url", (), _UUID, _constant(uuid.NAMESPACE_URL)),
-    ("uuid_ns_oid", (), _UUID, _constant(uuid.NAMESPACE_OID)),
-    ("uuid_ns_x500", (), _UUID, _constant(uuid.NAMESPACE_X500)),
-    ("uuid_generate_v3", (_UUID, _TEXT), _UUID, _named(uuid.uuid3)),
-    ("uuid_generate_v5", (_UUID, _TEXT), _UUID, _named(uuid.uuid5)),
-    *trigrams.FUNCTIONS,
+
+_EXTENSIONS: Final = {"citext": _citext, "pg_trgm": _pg_trgm, "pgcrypto": _pgcrypto, "uuid-ossp": _uuid_ossp}
+BUILTINS: Final[tuple[Builtin, ...]] = (
+    *(replace(one, extension=name) for name, declare in _EXTENSIONS.items() for one in declare()),
+    Function("gen_random_uuid", (), UUID, _uuid_v4, needs="rand"),
 )
-BY_CHANCE: Final[tuple[Function, ...]] = (
-    ("gen_random_bytes", (_INT4,), _BYTEA, _random_bytes),
-    ("uuid_generate_v1", (), _UUID, _of_time),
-    ("uuid_generate_v1mc", (), _UUID, _of_time),
-)
-"""These take the session's context first."""
-
-EXTENSION_NAMES: Final = frozenset(
-    (*(row[0] for row in (*FUNCTIONS, *BY_CHANCE)), "uuid_generate_v4", "citext")
-)
-"""The functions and types that are in the schema public in PostgreSQL: a dump has to name them so."""

@@ -1,130 +1,157 @@
-"""The operators and functions of JSON and JSONB, as rows of the tables."""
+"""The operators, functions and aggregates of json and jsonb."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
-from txndb.sql.functions import json_build as make
-from txndb.sql.types.json import access, text
-from txndb.sql.types.json import path as jsonpath
-from txndb.sql.types.typedef import Row
-
-JSON: Final = 114
-JSONB: Final = 3802
-_BOOL, _INT4, _TEXT, _TEXTS, _PATH, _RECORD = 16, 23, 25, 1009, 4072, 2249
-
-
-OPERATORS: Final[tuple[Row, ...]] = (
-    ("->", (JSON, _TEXT), JSON, access.json_member),
-    ("->", (JSON, _INT4), JSON, access.json_item),
-    ("->>", (JSON, _TEXT), _TEXT, lambda value, key: access.json_plain(access.json_member(value, key))),
-    ("->>", (JSON, _INT4), _TEXT, lambda value, at: access.json_plain(access.json_item(value, at))),
-    ("#>", (JSON, _TEXTS), JSON, access.json_path),
-    ("#>>", (JSON, _TEXTS), _TEXT, lambda value, path: access.json_plain(access.json_path(value, path))),
-    ("->", (JSONB, _TEXT), JSONB, access.member),
-    ("->", (JSONB, _INT4), JSONB, access.item),
-    ("->>", (JSONB, _TEXT), _TEXT, access.member_text),
-    ("->>", (JSONB, _INT4), _TEXT, access.item_text),
-    ("#>", (JSONB, _TEXTS), JSONB, access.path),
-    ("#>>", (JSONB, _TEXTS), _TEXT, access.path_text),
-    ("@>", (JSONB, JSONB), _BOOL, access.contains),
-    ("<@", (JSONB, JSONB), _BOOL, lambda part, whole: access.contains(whole, part)),
-    ("?", (JSONB, _TEXT), _BOOL, access.exists),
-    ("?|", (JSONB, _TEXTS), _BOOL, access.exists_any),
-    ("?&", (JSONB, _TEXTS), _BOOL, access.exists_all),
-    ("||", (JSONB, JSONB), JSONB, access.concatenate),
-    ("-", (JSONB, _TEXT), JSONB, access.delete_key),
-    ("-", (JSONB, _TEXTS), JSONB, access.delete_keys),
-    ("-", (JSONB, _INT4), JSONB, access.delete_index),
-    ("#-", (JSONB, _TEXTS), JSONB, access.delete_path),
-    ("@?", (JSONB, _PATH), _BOOL, lambda value, path: jsonpath.exists(value, path, "{}", True)),
-    ("@@", (JSONB, _PATH), _BOOL, lambda value, path: jsonpath.match(value, path, "{}", True)),
+from txndb.sql.functions import json_build as build
+from txndb.sql.functions.definition import (
+    Aggregate,
+    Builtin,
+    Function,
+    Implementation,
+    Operator,
+    SetFunction,
+    collect,
+    identity,
+    swapped,
+    with_types,
 )
-_SPELLED: Final = {
-    **{"@>": "jsonb_contains", "<@": "jsonb_contained", "||": "jsonb_concat"},
-    **{"?": "jsonb_exists", "?|": "jsonb_exists_any", "?&": "jsonb_exists_all"},
-    **{"-": "jsonb_delete", "#-": "jsonb_delete_path"},
-}
-"""The operators as functions, which clients write to whom a question mark is a parameter."""
+from txndb.sql.types.core import (
+    ANY,
+    ANYARRAY,
+    ANYELEMENT,
+    BOOL,
+    INT4,
+    JSON,
+    JSONB,
+    JSONPATH,
+    RECORD,
+    TEXT,
+    TEXT_ARRAY,
+    SqlType,
+)
+from txndb.sql.types.json import access, path, text
+
+_session = partial(Function, needs="session")
 
 
-def plain_functions() -> Iterator[Row]:
-    """Functions of their arguments alone, which are strict."""
-    for oid, name in ((JSON, "json"), (JSONB, "jsonb")):
-        yield f"{name}_typeof", (oid,), _TEXT, access.type_name
-        yield f"{name}_array_length", (oid,), _INT4, access.array_length
-        for texts in ((_TEXTS,), (_TEXTS, _TEXTS)):
-            yield f"{name}_object", texts, oid, make.object_of_texts(oid == JSONB)
-    for sign, args, result, fn in OPERATORS:
-        if sign in _SPELLED:
-            yield _SPELLED[sign], args, result, fn
-    yield "json_strip_nulls", (JSON,), JSON, access.strip_json_nulls
-    yield "jsonb_strip_nulls", (JSONB,), JSONB, access.strip_nulls
-    yield "jsonb_pretty", (JSONB,), _TEXT, text.pretty
-    for more in ((), (_BOOL,)):
-        yield "jsonb_set", (JSONB, _TEXTS, JSONB, *more), JSONB, access.set_path
-        yield "jsonb_insert", (JSONB, _TEXTS, JSONB, *more), JSONB, access.insert_path
-    for count in range(3):
-        variables = (JSONB, _BOOL)[:count]
-        yield "jsonb_path_exists", (JSONB, _PATH, *variables), _BOOL, jsonpath.exists
-        yield "jsonb_path_match", (JSONB, _PATH, *variables), _BOOL, jsonpath.match
-        yield "jsonb_path_query_array", (JSONB, _PATH, *variables), JSONB, jsonpath.query_array
-        yield "jsonb_path_query_first", (JSONB, _PATH, *variables), JSONB, jsonpath.query_first
+def _each(convert: Implementation, value: str) -> Iterator[tuple[Any, ...]]:
+    access.must_be("{", value, "deconstruct" if access.opening(value) == "[" else "call json_each on")
+    return ((key, convert(inner)) for key, inner in access.members(value))
 
 
-Builder = tuple[str, tuple[int, ...], int, make.Build, bool, int | None]
+def _elements(convert: Implementation, value: str) -> Iterator[tuple[Any, ...]]:
+    access.must_be("[", value, "extract elements from")
+    return zip(map(convert, access.items(value)))
 
 
-def builders() -> Iterator[Builder]:
-    """Functions of any type: name, arguments, result, what makes the function, strictness, the repeated argument."""
-    for oid, name in ((JSON, "json"), (JSONB, "jsonb")):
-        binary = oid == JSONB
-        yield f"to_{name}", (2283,), oid, make.to_json(binary), True, None
-        yield f"{name}_build_array", (), oid, make.build_array(binary), False, 2276
-        yield f"{name}_build_object", (), oid, make.build_object(binary), False, 2276
-        yield f"{name}_extract_path", (oid,), oid, _extract(binary, False), True, _TEXT
-        yield f"{name}_extract_path_text", (oid,), _TEXT, _extract(binary, True), True, _TEXT
-    yield "json_agg_transfn", (2283,), _TEXT, make.item_text, False, None
-    yield "json_object_agg_transfn", (2276, 2276), _TEXT, make.pair_text, False, None
-    for more in ((), (_BOOL,)):
-        yield "row_to_json", (_RECORD, *more), JSON, lambda types: (make.row_to_json, "session"), True, None
-        yield "array_to_json", (2277, *more), JSON, make.array_to_json, True, None
-
-
-def _extract(binary: bool, plain: bool) -> make.Build:
-    def extract(value: str, *steps: str) -> str | None:
-        if binary:
-            return access.path_text(value, list(steps)) if plain else access.path(value, list(steps))
-        found = access.json_path(value, list(steps))
-        return access.json_plain(found) if plain else found
-
-    return lambda types: (extract, None)
-
-
-def each(binary: bool, plain: bool) -> Callable[[str], Iterator[tuple[Any, ...]]]:
-    """json_each and its kin."""
-
-    def pairs(value: str) -> Iterator[tuple[Any, ...]]:
-        access.must_be("{", value, "deconstruct" if access.opening(value) == "[" else "call json_each on")
-        for key, inner in access.members(value):
-            yield key, access.json_plain(inner) if plain else inner
-
-    return pairs
-
-
-def elements(plain: bool) -> Callable[[str], Iterator[tuple[Any, ...]]]:
-    """json_array_elements and its kin."""
-
-    def parts(value: str) -> Iterator[tuple[Any, ...]]:
-        access.must_be("[", value, "extract elements from")
-        for inner in access.items(value):
-            yield (access.json_plain(inner) if plain else inner,)
-
-    return parts
-
-
-def keys(value: str) -> Iterator[tuple[Any, ...]]:
-    """json_object_keys."""
+def _keys(value: str) -> Iterator[tuple[Any, ...]]:
     access.must_be("{", value, "call json_object_keys on")
     return ((key,) for key, _ in access.members(value))
+
+
+def _as_text(fn: Implementation) -> Implementation:
+    return lambda *args: access.json_plain(fn(*args))
+
+
+def _extract(follow: Implementation, value: str, *steps: str) -> Any:
+    return follow(value, list(steps))
+
+
+def _for_both(t: SqlType, follow: Implementation, follow_text: Implementation) -> Iterator[Builtin]:
+    """Declare what json and jsonb have in common. `follow` and `follow_text` implement #> and #>>."""
+    name, finish = t.name, text.canonical if t == JSONB else identity
+    yield Operator("#>", (t, TEXT_ARRAY), t, follow)
+    yield Operator("#>>", (t, TEXT_ARRAY), TEXT, follow_text)
+    extract = partial(Function, variadic=TEXT, min_variadic=0, volatility="s")
+    yield extract(f"{name}_extract_path", (t,), t, partial(_extract, follow))
+    yield extract(f"{name}_extract_path_text", (t,), TEXT, partial(_extract, follow_text))
+    yield Function(f"{name}_typeof", (t,), TEXT, access.type_name)
+    yield Function(f"{name}_array_length", (t,), INT4, access.array_length)
+    yield Function(f"{name}_object", (TEXT_ARRAY,) * 2, t, partial(build.object_of_texts, finish), optional=1)
+    yield _session(f"to_{name}", (ANYELEMENT,), t, with_types(partial(build.to_json, finish)))
+    builder = partial(_session, variadic=ANY, min_variadic=0, strict=False)
+    yield builder(f"{name}_build_array", (), t, with_types(partial(build.build_array, finish)))
+    yield builder(f"{name}_build_object", (), t, with_types(partial(build.build_object, name, finish)))
+    for suffix, convert, result in (("", identity, t), ("_text", access.json_plain, TEXT)):
+        columns = ((TEXT, "key"), (result, "value"))
+        yield SetFunction(f"{name}_each{suffix}", (t,), RECORD, partial(_each, convert), columns=columns)
+        elements = partial(_elements, convert)
+        yield SetFunction(f"{name}_array_elements{suffix}", (t,), result, elements, columns=columns[1:])
+    yield SetFunction(f"{name}_object_keys", (t,), TEXT, _keys)
+    aggregate = partial(Aggregate, result=t, step=collect, strict=False)
+    items, pairs = partial(build.array_of_items, finish), partial(build.object_of_pairs, finish)
+    yield aggregate(f"{name}_agg", (ANYELEMENT,), final=items, prepare="json_agg_transfn")
+    yield aggregate(f"{name}_object_agg", (ANY, ANY), final=pairs, prepare="json_object_agg_transfn")
+
+
+def _jsonb_operators() -> Iterator[Builtin]:
+    """Declare operators that also exist as functions, for clients that take a question mark for a parameter."""
+    for symbol, name, right, result, fn in (
+        ("@>", "jsonb_contains", JSONB, BOOL, access.contains),
+        ("<@", "jsonb_contained", JSONB, BOOL, swapped(access.contains)),
+        ("?", "jsonb_exists", TEXT, BOOL, access.exists),
+        ("?|", "jsonb_exists_any", TEXT_ARRAY, BOOL, access.exists_any),
+        ("?&", "jsonb_exists_all", TEXT_ARRAY, BOOL, access.exists_all),
+        ("||", "jsonb_concat", JSONB, JSONB, access.concatenate),
+        ("-", "jsonb_delete", TEXT, JSONB, access.delete_key),
+        ("-", "jsonb_delete", TEXT_ARRAY, JSONB, access.delete_keys),
+        ("-", "jsonb_delete", INT4, JSONB, access.delete_index),
+        ("#-", "jsonb_delete_path", TEXT_ARRAY, JSONB, access.delete_path),
+    ):
+        yield Operator(symbol, (JSONB, right), result, fn)
+        yield Function(name, (JSONB, right), result, fn)
+
+
+def _path_function(
+    kind: type[Function], name: str, result: SqlType, fn: Implementation
+) -> Iterator[Function]:
+    """Declare a jsonpath function and its variant that uses the session's time zone."""
+    plain = kind(name, (JSONB, JSONPATH, JSONB, BOOL), result, fn, optional=2)
+    yield replace(plain, parameters="target path vars={} silent")
+    yield replace(plain, name=f"{name}_tz", fn=path.zoned(fn), needs="session")
+
+
+_editor = partial(Function, arg_types=(JSONB, TEXT_ARRAY, JSONB, BOOL), result=JSONB, optional=1)
+BUILTINS: Final[tuple[Builtin, ...]] = (
+    *_for_both(JSON, access.json_path, _as_text(access.json_path)),
+    *_for_both(JSONB, access.path, access.path_text),
+    *_jsonb_operators(),
+    Operator("->", (JSON, TEXT), JSON, access.json_member),
+    Operator("->", (JSON, INT4), JSON, access.json_item),
+    Operator("->>", (JSON, TEXT), TEXT, _as_text(access.json_member)),
+    Operator("->>", (JSON, INT4), TEXT, _as_text(access.json_item)),
+    Operator("->", (JSONB, TEXT), JSONB, access.member),
+    Operator("->", (JSONB, INT4), JSONB, access.item),
+    Operator("->>", (JSONB, TEXT), TEXT, access.member_text),
+    Operator("->>", (JSONB, INT4), TEXT, access.item_text),
+    Operator("@?", (JSONB, JSONPATH), BOOL, lambda value, query: path.exists(value, query, "{}", True)),
+    Operator("@@", (JSONB, JSONPATH), BOOL, lambda value, query: path.match(value, query, "{}", True)),
+    *_path_function(Function, "jsonb_path_exists", BOOL, path.exists),
+    *_path_function(Function, "jsonb_path_match", BOOL, path.match),
+    *_path_function(Function, "jsonb_path_query_array", JSONB, path.query_array),
+    *_path_function(Function, "jsonb_path_query_first", JSONB, path.query_first),
+    *_path_function(SetFunction, "jsonb_path_query", JSONB, path.query_rows),
+    Function("json_strip_nulls", (JSON,), JSON, access.strip_json_nulls),
+    Function("jsonb_strip_nulls", (JSONB,), JSONB, access.strip_nulls),
+    Function("jsonb_pretty", (JSONB,), TEXT, text.pretty),
+    _editor("jsonb_set", fn=access.set_path, parameters="jsonb_in path replacement create_if_missing"),
+    _editor("jsonb_insert", fn=access.insert_path, parameters="jsonb_in path replacement insert_after"),
+    Function(
+        "jsonb_set_lax",
+        (JSONB, TEXT_ARRAY, JSONB, BOOL, TEXT),
+        JSONB,
+        access.set_path_lax,
+        optional=2,
+        strict=False,
+        parameters="jsonb_in path replacement create_if_missing=true null_value_treatment",
+    ),
+    _session("row_to_json", (RECORD, BOOL), JSON, build.row_to_json, optional=1),
+    _session("array_to_json", (ANYARRAY, BOOL), JSON, with_types(build.array_to_json), optional=1),
+    _session("json_agg_transfn", (ANYELEMENT,), TEXT, with_types(build.item_text), strict=False),
+    _session("json_object_agg_transfn", (ANY, ANY), TEXT, with_types(build.pair_text), strict=False),
+)

@@ -7,27 +7,27 @@ from typing import Any, Final
 
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.core import SqlType, element_of
+from txndb.sql.types.core import JSON, JSONB, SqlType, element_of
 from txndb.sql.types.json.access import items, json_plain, members, must_be, opening
 from txndb.sql.types.json.text import canonical
 from txndb.sql.types.nested.records import Record, class_of
 from txndb.sql.types.textio import text_parser
 
 ROW_FUNCTIONS: Final = {
-    "json_to_record": (114, False),
-    "jsonb_to_record": (3802, False),
-    "json_to_recordset": (114, True),
-    "jsonb_to_recordset": (3802, True),
+    "json_to_record": (JSON, False),
+    "jsonb_to_record": (JSONB, False),
+    "json_to_recordset": (JSON, True),
+    "jsonb_to_recordset": (JSONB, True),
 }
-"""Their argument, and whether it is an array of rows."""
+"""The argument type of each function, and whether the argument is an array of rows."""
 
 
 def read_value(sql_type: SqlType, text: str, ctx: EvalContext, old: Any = None) -> Any:
     """The SQL value of a JSON value's text. A row keeps the fields of `old` that the text does not have."""
     if text.strip(" \t\n\r") == "null":
         return None
-    if sql_type.oid in (114, 3802):
-        return text if sql_type.oid == 114 else canonical(text)
+    if sql_type.oid in (JSON.oid, JSONB.oid):
+        return text if sql_type.oid == JSON.oid else canonical(text)
     if sql_type.category == "C" and opening(text) != '"':
         assert ctx.names is not None  # see `reads_names`
         return populated("populate_composite", class_of(ctx.names.fields(sql_type.oid)), ctx, old, text)
@@ -67,7 +67,7 @@ def populated_rows(
 def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Any], tuple[int, ...]]:
     """The values, and the length of each dimension."""
     found = list(items(text))
-    if not found or any(opening(item) != "[" for item in found) or element.oid in (114, 3802):
+    if not found or any(opening(item) != "[" for item in found) or element.oid in (JSON.oid, JSONB.oid):
         return [read_value(element, item, ctx) for item in found], (len(found),)
     parts, lengths = zip(*(_read_array(element, item, ctx) for item in found), strict=True)
     if len(set(lengths)) > 1:

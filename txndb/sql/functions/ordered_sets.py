@@ -1,25 +1,23 @@
 """Ordered-set aggregates: percentiles and the most frequent value, called with WITHIN GROUP (ORDER BY …).
 
-The values come in order; the direct argument, a fraction, comes beside each of them, and is the same for all.
+The values arrive in order. The direct argument, a fraction, is passed with each of them and is always the same.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
 from txndb.errors import sql_error
+from txndb.sql.functions.definition import Aggregate, Builtin
+from txndb.sql.types.core import ANYARRAY, ANYELEMENT, FLOAT8, INTERVAL, array_of
 from txndb.sql.types.datetime import interval
-
-ORDERED_SETS: Final = {"percentile_cont": 1, "percentile_disc": 1, "mode": 0}
-"""By name, how many direct arguments they have."""
-
-Rows = Iterator[tuple[str, tuple[int, ...], int, Callable[..., Any], Callable[[Any], Any]]]
 
 
 def _gather(state: list[Any] | None, value: Any, fraction: Any = None) -> list[Any]:
-    """The fraction, then the values."""
+    """The state is the fraction followed by the values."""
     if state is None:
         return [fraction, value]
     state.append(value)
@@ -80,12 +78,13 @@ def _most_frequent(state: list[Any] | None) -> Any:
     return best
 
 
-def ordered_sets() -> Rows:
-    """(name, argument types, result type, step, final) of each; arguments are the value, then the fraction."""
-    for value in (701, 1186):
-        array = {701: 1022, 1186: 1187}[value]
-        yield "percentile_cont", (value, 701), value, _gather, _percentile(_continuous)
-        yield "percentile_cont", (value, 1022), array, _gather, _percentile(_continuous)
-    yield "percentile_disc", (2283, 701), 2283, _gather, _percentile(_discrete)
-    yield "percentile_disc", (2283, 1022), 2277, _gather, _percentile(_discrete)
-    yield "mode", (2283,), 2283, _gather, _most_frequent
+_ordered_set = partial(Aggregate, step=_gather, ordered_set=True)
+_percentile_cont = partial(_ordered_set, "percentile_cont", final=_percentile(_continuous))
+_percentile_disc = partial(_ordered_set, "percentile_disc", final=_percentile(_discrete))
+BUILTINS: Final[tuple[Builtin, ...]] = (
+    *(_percentile_cont((t, FLOAT8), t) for t in (FLOAT8, INTERVAL)),
+    *(_percentile_cont((t, array_of(FLOAT8)), array_of(t)) for t in (FLOAT8, INTERVAL)),
+    _percentile_disc((ANYELEMENT, FLOAT8), ANYELEMENT),
+    _percentile_disc((ANYELEMENT, array_of(FLOAT8)), ANYARRAY),
+    _ordered_set("mode", (ANYELEMENT,), ANYELEMENT, final=_most_frequent),
+)

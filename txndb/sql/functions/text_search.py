@@ -1,30 +1,30 @@
-"""The operators and functions of full-text search, as rows of the tables."""
+"""The operators and functions of full-text search."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
 from txndb.errors import sql_error
+from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, Types, swapped
+from txndb.sql.types.core import (
+    BOOL,
+    CHAR_INTERNAL,
+    FLOAT4,
+    INT4,
+    JSONB,
+    REGCONFIG,
+    TEXT,
+    TEXT_ARRAY,
+    TSQUERY,
+    TSVECTOR,
+    SqlType,
+    array_of,
+)
 from txndb.sql.types.json.text import dump, load
 from txndb.sql.types.ordering import elements
 from txndb.sql.types.search import matching, queries, vectors, words
-from txndb.sql.types.typedef import Row
-
-_VECTOR, _QUERY, _CONFIGURATION = 3614, 3615, 3734
-_BOOL, _CHAR, _INT4, _TEXT, _REAL, _CHARS, _TEXTS, _REALS, _JSONB = (
-    16,
-    18,
-    23,
-    25,
-    700,
-    1002,
-    1009,
-    1021,
-    3802,
-)
-_TWO: Final = (_QUERY, _QUERY)
 
 
 def _join(sign: str, a: str, b: str) -> str:
@@ -40,7 +40,7 @@ def _lexemes(query: str) -> set[str]:
 
 
 def _texts(value: Any) -> Iterator[tuple[str, str]]:
-    """The keys and scalars of a JSONB value, each with its kind."""
+    """Yield the kind and the text of each key and scalar of a jsonb value."""
     if type(value) is dict:
         for key, item in value.items():
             yield "key", key
@@ -54,7 +54,7 @@ def _texts(value: Any) -> Iterator[tuple[str, str]]:
         yield "boolean" if type(value) is bool else "numeric", dump(value)
 
 
-def _of_jsonb(oid: int, value: str, wanted: str = '"string"') -> str:
+def _jsonb_to_vector(oid: int, value: str, wanted: str = '"string"') -> str:
     kinds = load(wanted) if wanted[0] == "[" else [load(wanted)]
     if any(kind not in ("key", "string", "numeric", "boolean", "all") for kind in kinds):
         raise sql_error(
@@ -65,7 +65,7 @@ def _of_jsonb(oid: int, value: str, wanted: str = '"string"') -> str:
     )
 
 
-def _of_session(fn: Callable[..., Any]) -> Callable[..., Any]:
+def _default_config(fn: Implementation) -> Implementation:
     return lambda ctx, *args: fn(words.configuration(ctx.search_configuration), *args)
 
 
@@ -73,62 +73,62 @@ def _text_matches(oid: int, text: str, query: str) -> bool:
     return matching.matches(words.to_vector(oid, text), query)
 
 
-OPERATORS: Final[tuple[Row, ...]] = (
-    ("@@", (_VECTOR, _QUERY), _BOOL, matching.matches),
-    ("@@", (_QUERY, _VECTOR), _BOOL, lambda query, vector: matching.matches(vector, query)),
-    ("||", (_VECTOR, _VECTOR), _VECTOR, vectors.concatenate),
-    ("||", _TWO, _QUERY, partial(_join, "|")),
-    ("&&", _TWO, _QUERY, partial(_join, "&")),
-    ("!!", (_QUERY,), _QUERY, partial(_join, "!", "")),
-    ("<->", _TWO, _QUERY, _phrase),
-    ("@>", _TWO, _BOOL, lambda a, b: _lexemes(a) >= _lexemes(b)),
-    ("<@", _TWO, _BOOL, lambda a, b: _lexemes(a) <= _lexemes(b)),
-)
-SESSION_OPERATORS: Final[tuple[Row, ...]] = (
-    ("@@", (_TEXT, _QUERY), _BOOL, _of_session(_text_matches)),
-    (
-        "@@",
-        (_TEXT, _TEXT),
-        _BOOL,
-        _of_session(lambda oid, a, b: _text_matches(oid, a, words.plain_query(oid, b))),
-    ),
-)
-_CONFIGURED: Final[tuple[Row, ...]] = (
-    ("to_tsvector", (_TEXT,), _VECTOR, words.to_vector),
-    ("to_tsvector", (_JSONB,), _VECTOR, _of_jsonb),
-    ("jsonb_to_tsvector", (_JSONB, _JSONB), _VECTOR, _of_jsonb),
-    ("to_tsquery", (_TEXT,), _QUERY, words.to_query),
-    ("plainto_tsquery", (_TEXT,), _QUERY, words.plain_query),
-    ("phraseto_tsquery", (_TEXT,), _QUERY, words.phrase_query),
-    ("websearch_to_tsquery", (_TEXT,), _QUERY, words.web_query),
-)
-SESSION_FUNCTIONS: Final[tuple[Row, ...]] = (
-    ("get_current_ts_config", (), _CONFIGURATION, _of_session(int)),
-    *((name, args, result, _of_session(fn)) for name, args, result, fn in _CONFIGURED),
-)
+def _plain_matches(oid: int, text: str, query: str) -> bool:
+    return _text_matches(oid, text, words.plain_query(oid, query))
 
 
-def functions() -> Iterator[Row]:
-    """Those that need no session."""
-    for name, args, result, fn in _CONFIGURED:
-        yield name, (_CONFIGURATION, *args), result, fn
-    for more in ((), (_INT4,)):
-        yield "tsquery_phrase", (*_TWO, *more), _QUERY, _phrase
-        for name, fn in (("ts_rank", matching.rank), ("ts_rank_cd", matching.rank_by_covers)):
-            yield name, (_REALS, _VECTOR, _QUERY, *more), _REAL, fn
-            yield name, (_VECTOR, _QUERY, *more), _REAL, partial(fn, matching.USUAL_WEIGHTS)
-    yield "numnode", (_QUERY,), _INT4, lambda query: len(list(queries.nodes(queries.load(query))))
-    yield "length", (_VECTOR,), _INT4, lambda vector: len(vectors.load(vector))
-    yield "strip", (_VECTOR,), _VECTOR, lambda vector: vectors.of_lexemes(list(vectors.load(vector)))
-    yield "setweight", (_VECTOR, _CHAR), _VECTOR, vectors.set_weight
-    yield (
-        "setweight",
-        (_VECTOR, _CHAR, _TEXTS),
-        _VECTOR,
-        lambda v, w, only: vectors.set_weight(v, w, elements(only)),
-    )
-    for given in (_TEXT, _TEXTS):
-        yield "ts_delete", (_VECTOR, given), _VECTOR, lambda v, gone: vectors.without(v, elements([gone]))
-    yield "ts_filter", (_VECTOR, _CHARS), _VECTOR, lambda v, letters: vectors.of_weights(v, elements(letters))
-    yield "array_to_tsvector", (_TEXTS,), _VECTOR, lambda lexemes: vectors.of_lexemes(elements(lexemes))
-    yield "tsvector_to_array", (_VECTOR,), _TEXTS, lambda vector: list(vectors.load(vector))
+def _configured(name: str, args: Types, result: SqlType, fn: Implementation) -> Iterator[Function]:
+    """Declare a function whose first argument, the configuration, defaults to the session's."""
+    yield Function(name, (REGCONFIG, *args), result, fn)
+    yield Function(name, args, result, _default_config(fn), needs="session")
+
+
+def _ranking(name: str, fn: Implementation) -> Iterator[Function]:
+    yield Function(name, (array_of(FLOAT4), TSVECTOR, TSQUERY, INT4), FLOAT4, fn, optional=1)
+    yield Function(name, (TSVECTOR, TSQUERY, INT4), FLOAT4, partial(fn, matching.USUAL_WEIGHTS), optional=1)
+
+
+def _set_weight(vector: str, weight: str, lexemes: list[Any] | None = None) -> str:
+    return vectors.set_weight(vector, weight, lexemes and elements(lexemes))
+
+
+def _delete(vector: str, lexemes: Any) -> str:
+    return vectors.without(vector, elements([lexemes]))
+
+
+def _filter(vector: str, weights: list[Any]) -> str:
+    return vectors.of_weights(vector, elements(weights))
+
+
+BUILTINS: Final[tuple[Builtin, ...]] = (
+    Operator("@@", (TSVECTOR, TSQUERY), BOOL, matching.matches),
+    Operator("@@", (TSQUERY, TSVECTOR), BOOL, swapped(matching.matches)),
+    Operator("@@", (TEXT, TSQUERY), BOOL, _default_config(_text_matches), needs="session"),
+    Operator("@@", (TEXT, TEXT), BOOL, _default_config(_plain_matches), needs="session"),
+    Operator("||", (TSVECTOR, TSVECTOR), TSVECTOR, vectors.concatenate),
+    Operator("||", (TSQUERY, TSQUERY), TSQUERY, partial(_join, "|")),
+    Operator("&&", (TSQUERY, TSQUERY), TSQUERY, partial(_join, "&")),
+    Operator("!!", (TSQUERY,), TSQUERY, partial(_join, "!", "")),
+    Operator("<->", (TSQUERY, TSQUERY), TSQUERY, _phrase),
+    Operator("@>", (TSQUERY, TSQUERY), BOOL, lambda a, b: _lexemes(a) >= _lexemes(b)),
+    Operator("<@", (TSQUERY, TSQUERY), BOOL, lambda a, b: _lexemes(a) <= _lexemes(b)),
+    Function("get_current_ts_config", (), REGCONFIG, _default_config(int), needs="session"),
+    *_configured("to_tsvector", (TEXT,), TSVECTOR, words.to_vector),
+    *_configured("to_tsvector", (JSONB,), TSVECTOR, _jsonb_to_vector),
+    *_configured("jsonb_to_tsvector", (JSONB, JSONB), TSVECTOR, _jsonb_to_vector),
+    *_configured("to_tsquery", (TEXT,), TSQUERY, words.to_query),
+    *_configured("plainto_tsquery", (TEXT,), TSQUERY, words.plain_query),
+    *_configured("phraseto_tsquery", (TEXT,), TSQUERY, words.phrase_query),
+    *_configured("websearch_to_tsquery", (TEXT,), TSQUERY, words.web_query),
+    *_ranking("ts_rank", matching.rank),
+    *_ranking("ts_rank_cd", matching.rank_by_covers),
+    Function("tsquery_phrase", (TSQUERY, TSQUERY, INT4), TSQUERY, _phrase, optional=1),
+    Function("numnode", (TSQUERY,), INT4, lambda query: len(list(queries.nodes(queries.load(query))))),
+    Function("length", (TSVECTOR,), INT4, lambda vector: len(vectors.load(vector))),
+    Function("strip", (TSVECTOR,), TSVECTOR, lambda vector: vectors.of_lexemes(list(vectors.load(vector)))),
+    Function("setweight", (TSVECTOR, CHAR_INTERNAL, TEXT_ARRAY), TSVECTOR, _set_weight, optional=1),
+    *(Function("ts_delete", (TSVECTOR, t), TSVECTOR, _delete) for t in (TEXT, TEXT_ARRAY)),
+    Function("ts_filter", (TSVECTOR, array_of(CHAR_INTERNAL)), TSVECTOR, _filter),
+    Function("array_to_tsvector", (TEXT_ARRAY,), TSVECTOR, lambda items: vectors.of_lexemes(elements(items))),
+    Function("tsvector_to_array", (TSVECTOR,), TEXT_ARRAY, lambda vector: list(vectors.load(vector))),
+)

@@ -1,13 +1,15 @@
-"""pg_type, pg_proc, pg_operator, pg_cast and the other catalogues of what is built in.
+"""pg_type, pg_proc, pg_operator, pg_cast and the other catalogs of built-in objects.
 
-Types and operator classes have PostgreSQL's oids, since clients know them; functions and operators are numbered by
-name and argument types, above PostgreSQL's own.
+Types and operator classes have PostgreSQL's oids, since clients know them. Rows may store the oid of a function as a
+regproc, so it depends only on the function's name and argument types (`function_oid`).
 """
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -16,17 +18,13 @@ import msgspec
 from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, ArgumentDesc, SequenceDesc, TypeDesc
 from txndb.sql.catalog.names import PG_CATALOG_OID
 from txndb.sql.catalog.signatures import argument_oid
-from txndb.sql.functions.aggregates import all_aggregates
-from txndb.sql.functions.operator_table import OPERATORS
-from txndb.sql.functions.registry import FUNCTIONS
-from txndb.sql.functions.srf import SETS
+from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import (
     MULTIRANGES,
     RANGE_ELEMENTS,
-    RECORD,
     ROW_TYPES,
     USER_TYPES,
     all_types,
@@ -35,7 +33,7 @@ from txndb.sql.types.core import (
 
 _TYPES: Final = Path(__file__).with_name("types.tables")
 INTERNAL: Final = 12
-_FIRST_FUNCTION: Final = 14000
+_HASHED_OIDS: Final = range(6400, 13500)
 _FIRST_OPERATOR: Final = 14000
 _FIRST_CAST: Final = 14000
 _CSTRING: Final = 2275
@@ -145,32 +143,16 @@ class Function(msgspec.Struct, frozen=True):
     returns_set: bool = False
 
 
-_SET_RETURNING: Final = (
-    ("generate_series", (20, 20), 20),
-    ("generate_series", (20, 20, 20), 20),
-    ("generate_series", (23, 23), 23),
-    ("generate_series", (23, 23, 23), 23),
-    ("generate_series", (1114, 1114, 1186), 1114),
-    ("generate_series", (1184, 1184, 1186), 1184),
-    ("generate_series", (1700, 1700), 1700),
-    ("generate_series", (1700, 1700, 1700), 1700),
-    ("generate_subscripts", (2277, 23), 23),
-    ("unnest", (2277,), 2283),
-)
-
-
-def _scalar_functions() -> Iterator[Function]:
-    for name, rows in FUNCTIONS.items():
-        for row in rows:
-            args = row.args if row.variadic is None else (*row.args, row.variadic)
-            volatility = "s" if row.needs == "session" and row.volatility == "i" else row.volatility
-            yield Function(0, name, args, row.result, "f", row.strict, volatility, row.variadic or 0)
-
-
-def _aggregate_functions() -> Iterator[Function]:
-    for name, rows in all_aggregates().items():
-        for row in rows:
-            yield Function(0, name, row.args, row.result, "a", False)
+def _registered_functions() -> Iterator[Function]:
+    for table in (FUNCTIONS, SET_FUNCTIONS):
+        for f in chain.from_iterable(table.values()):
+            variadic = f.variadic.oid if f.variadic else 0
+            args = (*f.args, variadic) if variadic else f.args
+            yield Function(
+                0, f.name, args, f.result.oid, "f", f.strict, f.volatility, variadic, table is SET_FUNCTIONS
+            )
+    for a in chain.from_iterable(AGGREGATES.values()):
+        yield Function(0, a.name, a.args, a.result.oid, "a", False)
 
 
 def _type_functions() -> Iterator[Function]:
@@ -185,25 +167,31 @@ def _type_functions() -> Iterator[Function]:
                 yield Function(0, name, given, result)
 
 
+@lru_cache(maxsize=1)
+def _assigned_oids() -> dict[str, int]:
+    """Read functions.tables, where each line has an oid and the signatures that are numbered from it."""
+    lines = Path(__file__).with_name("functions.tables").read_text("utf-8").splitlines()
+    rows = [line.split() for line in lines if not line.startswith("#")]
+    return {signature: oid for first, *rest in rows for oid, signature in enumerate(rest, int(first))}
+
+
+def function_oid(name: str, args: Iterable[int]) -> int:
+    """Return the oid of a built-in function: the one assigned in functions.tables, or else a hash of its signature."""
+    signature = f"{name}({','.join(map(str, args))})"
+    return _assigned_oids().get(signature) or _HASHED_OIDS[zlib.crc32(signature.encode()) % len(_HASHED_OIDS)]
+
+
 def number_functions(more: Iterable[Function] = ()) -> tuple[Function, ...]:
-    """All functions, each signature once, numbered."""
+    """Return all built-in functions with their oids, ordered by signature."""
     found: dict[tuple[str, tuple[int, ...]], Function] = {}
-    sets = [Function(0, name, args, result, returns_set=True) for name, args, result in _SET_RETURNING]
-    for name, rows in SETS.items():
-        for row in rows:
-            result = row.columns[0][1] if len(row.columns) == 1 else RECORD.oid
-            sets.append(Function(0, name, row.args, result, "f", row.strict, returns_set=True))
-    sources = (_scalar_functions(), _aggregate_functions(), sets, more)
-    for source in sources:
-        for function in source:
-            found.setdefault((function.name, function.args), function)
+    for function in chain(_registered_functions(), more):
+        found.setdefault((function.name, function.args), function)
     names = {name for name, _ in found}
     for function in _type_functions():
         if function.name not in names:
             names.add(function.name)
             found[function.name, function.args] = function
-    ordered = sorted(found.items())
-    return tuple(msgspec.structs.replace(f, oid=_FIRST_FUNCTION + at) for at, (_, f) in enumerate(ordered))
+    return tuple(msgspec.structs.replace(found[key], oid=function_oid(*key)) for key in sorted(found))
 
 
 class Builtins:
@@ -395,7 +383,7 @@ def pg_enum(view: View) -> Iterator[Row]:
 
 def pg_operator(view: View) -> Iterator[Row]:
     """Operators."""
-    rows = [(name, row.args, row.result) for name, overloads in OPERATORS.items() for row in overloads]
+    rows = [(name, row.args, row.result.oid) for name, overloads in OPERATORS.items() for row in overloads]
     for at, (name, args, result) in enumerate(sorted(rows)):
         yield {
             "oid": _FIRST_OPERATOR + at,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from txndb.errors import sql_error
 
@@ -165,27 +165,3 @@ def substring(value: str, start: int, count: int | None = None) -> str:
         raise sql_error("22011", "negative substring length not allowed")
     end = None if count is None else max(start + count - 1, 0)
     return value[max(start - 1, 0) : end]
-
-
-OPERATORS: Final[tuple[tuple[str, tuple[int, ...], int, Callable[..., Any]], ...]] = (
-    ("&", (BIT, BIT), BIT, both),
-    ("|", (BIT, BIT), BIT, either),
-    ("#", (BIT, BIT), BIT, unlike),
-    ("~", (BIT,), BIT, inverted),
-    ("<<", (BIT, 23), BIT, shifted_left),
-    (">>", (BIT, 23), BIT, shifted_right),
-    ("||", (VARBIT, VARBIT), VARBIT, str.__add__),
-)
-FUNCTIONS: Final[tuple[tuple[str, tuple[int, ...], int, Callable[..., Any]], ...]] = (
-    ("length", (BIT,), 23, len),
-    ("bit_length", (BIT,), 23, len),
-    ("octet_length", (BIT,), 23, lambda value: (len(value) + 7) // 8),
-    ("get_bit", (BIT, 23), 23, get_bit),
-    ("set_bit", (BIT, 23, 23), BIT, set_bit),
-    ("bit_count", (BIT,), 20, lambda value: value.count("1")),
-    ("substring", (BIT, 23), BIT, substring),
-    ("substring", (BIT, 23, 23), BIT, substring),
-    ("overlay", (BIT, BIT, 23), BIT, overlay),
-    ("overlay", (BIT, BIT, 23, 23), BIT, overlay),
-    ("position", (BIT, BIT), 23, lambda whole, part: whole.find(part) + 1),
-)

@@ -253,6 +253,7 @@ _CITEXT: Final = TypeDefinition(
     oid=CITEXT,
     array=CITEXTS,
     name="citext",
+    extension="citext",
     kind="str",
     category="S",
     parse=lambda text, ctx: _without_zero(text),

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -50,7 +50,7 @@ class Cast(msgspec.Struct, frozen=True):
     fn: Convert | None = None
     source: str | None = None
     needs: str | None = None
-    volatility: str = "i"
+    volatility: Literal["i", "s"] = "i"
 
 
 def int2_of(value: int) -> int:
@@ -321,8 +321,8 @@ def _output_cast(source: SqlType) -> Cast:
         or source.oid in _OUTPUT_NEEDS_SESSION
         or (element is not None and element.oid in _OUTPUT_NEEDS_SESSION)
     ):
-        volatility = "i" if source.oid in (17, 700, 701) else "s"  # as in PostgreSQL, despite their settings
-        return Cast(lambda ctx, value: text_formatter(source, ctx)(value), None, _SESSION, volatility)
+        immutable = source.oid in (17, 700, 701)  # as in PostgreSQL, despite their settings
+        return Cast(lambda ctx, v: text_formatter(source, ctx)(v), None, _SESSION, "i" if immutable else "s")
     formatter = text_formatter(source)
     return Cast(formatter, "str({0})" if formatter is str else None)
 

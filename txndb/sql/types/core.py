@@ -56,6 +56,11 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
         return self.kind in ("decimal", "float", "record")
 
     @property
+    def is_vector(self) -> bool:
+        """Whether it is int2vector or oidvector, whose subscripts start at 0 and whose text has no braces."""
+        return bool(self.element and self.array)
+
+    @property
     def row_kind(self) -> str:
         """How rows hold it (`txndb.encoding.rows`)."""
         return type_by_oid(self.element).kind + "[]" if self.kind == "array" else self.kind
@@ -219,6 +224,24 @@ REGNAMESPACE: Final = _BY_OID[4089]
 REGROLE: Final = _BY_OID[4096]
 ANYCOMPATIBLE: Final = _BY_OID[5077]
 ANYCOMPATIBLEARRAY: Final = _BY_OID[5078]
+ANYENUM: Final = _BY_OID[3500]
+BIT: Final = _BY_OID[1560]
+VARBIT: Final = _BY_OID[1562]
+CIDR: Final = _BY_OID[650]
+INET: Final = _BY_OID[869]
+CITEXT: Final = _BY_OID[13900]
+JSON: Final = _BY_OID[114]
+JSONB: Final = _BY_OID[3802]
+JSONPATH: Final = _BY_OID[4072]
+MACADDR: Final = _BY_OID[829]
+MACADDR8: Final = _BY_OID[774]
+MONEY: Final = _BY_OID[790]
+REGCONFIG: Final = _BY_OID[3734]
+TEXT_ARRAY: Final = _BY_OID[1009]
+TIME: Final = _BY_OID[1083]
+TIMETZ: Final = _BY_OID[1266]
+TSQUERY: Final = _BY_OID[3615]
+TSVECTOR: Final = _BY_OID[3614]
 
 
 def reads_names(sql_type: SqlType) -> bool:

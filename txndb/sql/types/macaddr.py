@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import operator
 import re
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from txndb.errors import sql_error
-from txndb.sql.types.typedef import CastRow, Row, TypeDefinition
+from txndb.sql.types.typedef import CastRow, TypeDefinition
 
 _SHORT, _LONG = 829, 774
 _SHORT_FORMS: Final = re.compile(
@@ -40,10 +38,6 @@ def _narrowed(value: bytes) -> bytes:
     return value[:3] + value[5:]
 
 
-def _bytewise(combine: Callable[..., int], *values: bytes) -> bytes:
-    return bytes(byte & 255 for byte in map(combine, *values))
-
-
 _address = partial(TypeDefinition, kind="bytes", format=lambda v: v.hex(":"), encode=bytes, extremes=False)
 TYPES: Final = (
     _address(
@@ -63,13 +57,4 @@ TYPES: Final = (
         decode=lambda data: _widened(_decode(data, (6, 8))),
         casts=(CastRow(_SHORT, _LONG, "implicit", _widened), CastRow(_LONG, _SHORT, "implicit", _narrowed)),
     ),
-)
-OPERATORS: Final[tuple[Row, ...]] = tuple(
-    (sign, (oid,) * count, oid, partial(_bytewise, getattr(operator, name)))
-    for oid in (_SHORT, _LONG)
-    for sign, count, name in (("~", 1, "invert"), ("&", 2, "and_"), ("|", 2, "or_"))
-)
-FUNCTIONS: Final[tuple[Row, ...]] = (
-    *(("trunc", (oid,), oid, lambda value: value[:3].ljust(len(value), b"\0")) for oid in (_SHORT, _LONG)),
-    ("macaddr8_set7bit", (_LONG,), _LONG, lambda value: bytes((value[0] | 2,)) + value[1:]),
 )

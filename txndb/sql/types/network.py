@@ -13,7 +13,6 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NoReturn
 
 from txndb.errors import sql_error
-from txndb.sql.types.typedef import Row
 
 _HEADER: Final = struct.Struct("!4B")
 _FAMILIES: Final = {4: 2, 6: 3}
@@ -278,32 +277,3 @@ def inverted(value: str) -> str:
 
 INET: Final = 869
 CIDR: Final = 650
-OPERATORS: Final[tuple[Row, ...]] = (
-    ("<<", (INET, INET), 16, within),
-    ("<<=", (INET, INET), 16, within_or_equal),
-    (">>", (INET, INET), 16, lambda a, b: within(b, a)),
-    (">>=", (INET, INET), 16, lambda a, b: within_or_equal(b, a)),
-    ("&&", (INET, INET), 16, overlaps),
-    ("~", (INET,), INET, inverted),
-    ("&", (INET, INET), INET, both),
-    ("|", (INET, INET), INET, either),
-    ("+", (INET, 20), INET, plus),
-    ("+", (20, INET), INET, lambda count, value: plus(value, count)),
-    ("-", (INET, 20), INET, minus),
-    ("-", (INET, INET), 20, difference),
-)
-FUNCTIONS: Final[tuple[Row, ...]] = (
-    ("host", (INET,), 25, host),
-    ("masklen", (INET,), 23, mask_length),
-    ("family", (INET,), 23, family),
-    ("network", (INET,), CIDR, network),
-    ("broadcast", (INET,), INET, broadcast),
-    ("netmask", (INET,), INET, netmask),
-    ("hostmask", (INET,), INET, hostmask),
-    ("abbrev", (INET,), 25, abbreviate),
-    ("abbrev", (CIDR,), 25, abbreviate_cidr),
-    ("set_masklen", (INET, 23), INET, set_mask_length),
-    ("set_masklen", (CIDR, 23), CIDR, lambda value, mask: network(set_mask_length(value, mask))),
-    ("inet_merge", (INET, INET), CIDR, merge),
-    ("inet_same_family", (INET, INET), 16, same_family),
-)

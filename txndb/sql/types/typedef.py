@@ -12,8 +12,6 @@ import msgspec
 from txndb.sql.types.context import EvalContext
 
 Context = Literal["implicit", "assignment", "explicit"]
-Row = tuple[str, tuple[int, ...], int, Callable[..., Any]]
-"""A strict operator or function: its name, the types of its arguments and result, and what it does."""
 
 
 class CastRow(msgspec.Struct, frozen=True):
@@ -65,4 +63,5 @@ class TypeDefinition(msgspec.Struct, frozen=True, kw_only=True):
     """(typmod, whether the cast is explicit) -> what makes a value fit."""
     reads_session: bool = False
     """Whether reading its text depends on the session."""
+    extension: str = ""
     casts: tuple[CastRow, ...] = ()

@@ -8,22 +8,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import product
 from typing import Any, Final
 
 from txndb.errors import sql_error
-from txndb.sql.types.core import MULTIRANGES, RANGE_ELEMENTS
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
-from txndb.sql.types.typedef import Row
 from txndb.sql.types.whitespace import BLANKS
 
 # A possessive group is atomic as well: before Python 3.11.5 its failed last try may keep what it has read.
 _MEMBER: Final = r'empty|[\[(](?>[^\\"\])]|\\.|"(?>[^"\\]|\\.)*+")*+[\])]'
 _FLAGS: Final = re.DOTALL | re.IGNORECASE
 _LITERAL: Final = re.compile(rf"\{{\s*+(?:(?:{_MEMBER})\s*+(?>,\s*+(?:{_MEMBER})\s*+)*+)?\}}", _FLAGS)
-_BOOL: Final = 16
 
 
 def members(value: str) -> list[str]:
@@ -94,43 +89,5 @@ def difference(a: str, b: str) -> str:
     return intersection(a, " ".join(_gaps(b)))
 
 
-def _holds(value: str, element: Any) -> bool:
+def contains_element(value: str, element: Any) -> bool:
     return any(ranges.contains_element(one, element) for one in members(value))
-
-
-def _of_hulls(fn: Callable[..., Any], *values: str) -> Any:
-    return fn(*map(hull, values))
-
-
-_TESTS: Final[dict[str, Callable[[str, str], bool]]] = {
-    "@>": lambda a, b: not difference(b, a),
-    "<@": lambda a, b: not difference(a, b),
-    "&&": lambda a, b: bool(intersection(a, b)),
-    **{
-        sign: partial(_of_hulls, fn)
-        for sign, _, _, fn in ranges.operators()
-        if sign in ("<<", ">>", "&<", "&>", "-|-")
-    },
-}
-
-
-def operators() -> Iterator[Row]:
-    """Of each type."""
-    for oid, one in MULTIRANGES.items():
-        for (sign, test), pair in product(_TESTS.items(), ((oid, oid), (oid, one), (one, oid))):
-            yield sign, pair, _BOOL, test
-        yield "@>", (oid, RANGE_ELEMENTS[one]), _BOOL, _holds
-        yield "<@", (RANGE_ELEMENTS[one], oid), _BOOL, lambda element, value: _holds(value, element)
-        yield "+", (oid, oid), oid, of
-        yield "*", (oid, oid), oid, intersection
-        yield "-", (oid, oid), oid, difference
-
-
-def functions() -> Iterator[Row]:
-    """Of each type, but for its constructor."""
-    for oid, one in MULTIRANGES.items():
-        yield "multirange", (one,), oid, of
-        yield "range_merge", (oid,), one, hull
-        for name, args, result, fn in ranges.functions():
-            if args == (one,):
-                yield name, (oid,), result, partial(_of_hulls, fn)

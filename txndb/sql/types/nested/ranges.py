@@ -16,8 +16,6 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from txndb.encoding.keys import encode_decimal, encode_int
 from txndb.errors import sql_error
-from txndb.sql.types.core import RANGE_ELEMENTS
-from txndb.sql.types.typedef import Row
 
 EMPTY: Final = "empty"
 _DISCRETE: Final = {
@@ -319,54 +317,3 @@ def constructor(oid: int) -> Callable[..., str]:
         return make(oid, lower, upper, bounds[0] == "[", bounds[1] == "]")
 
     return build
-
-
-def _field(read: Callable[[Range], Any], nothing: Any) -> Callable[[str], Any]:
-    def field(value: str) -> Any:
-        found = parts(value)
-        return nothing if found is None else read(found)
-
-    return field
-
-
-_BOOL: Final = 16
-
-
-def operators() -> list[Row]:
-    """Of each type."""
-    rows: list[Row] = []
-    for oid, element in RANGE_ELEMENTS.items():
-        pair = (oid, oid)
-        rows += [
-            ("@>", pair, _BOOL, contains),
-            ("@>", (oid, element), _BOOL, contains_element),
-            ("<@", pair, _BOOL, lambda a, b: contains(b, a)),
-            ("<@", (element, oid), _BOOL, lambda value, found: contains_element(found, value)),
-            ("&&", pair, _BOOL, overlaps),
-            ("<<", pair, _BOOL, left_of),
-            (">>", pair, _BOOL, lambda a, b: left_of(b, a)),
-            ("&<", pair, _BOOL, not_right_of),
-            ("&>", pair, _BOOL, not_left_of),
-            ("-|-", pair, _BOOL, adjacent),
-            ("+", pair, oid, union),
-            ("*", pair, oid, intersection),
-            ("-", pair, oid, difference),
-        ]
-    return rows
-
-
-def functions() -> list[Row]:
-    """Of each type; all are strict but the constructors."""
-    rows: list[Row] = []
-    for oid, element in RANGE_ELEMENTS.items():
-        rows += [
-            ("lower", (oid,), element, _field(lambda r: r.lower, None)),
-            ("upper", (oid,), element, _field(lambda r: r.upper, None)),
-            ("isempty", (oid,), _BOOL, lambda value: value == EMPTY),
-            ("lower_inc", (oid,), _BOOL, _field(lambda r: r.lower_included, False)),
-            ("upper_inc", (oid,), _BOOL, _field(lambda r: r.upper_included, False)),
-            ("lower_inf", (oid,), _BOOL, _field(lambda r: r.lower is None, False)),
-            ("upper_inf", (oid,), _BOOL, _field(lambda r: r.upper is None, False)),
-            ("range_merge", (oid, oid), oid, merge),
-        ]
-    return rows

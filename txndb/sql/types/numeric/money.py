@@ -8,7 +8,7 @@ from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.types.numeric import decimals
-from txndb.sql.types.typedef import CastRow, Row, TypeDefinition
+from txndb.sql.types.typedef import CastRow, TypeDefinition
 
 MONEY: Final = 790
 _LITERAL: Final = re.compile(r"\s*+\$?\s*+[-+(]?\s*+\$?\s*+([0-9,]*+\.?[0-9]*+)[-+)$\s]*+", re.ASCII)
@@ -42,15 +42,24 @@ def add(a: int, b: int) -> int:
     return _checked(a + b)
 
 
-def _ratio(cents: int, by: float) -> float:
+def subtract(a: int, b: int) -> int:
+    return _checked(a - b)
+
+
+def multiply(a: float, b: float) -> int:
+    return _checked(a * b)
+
+
+def ratio(cents: int, by: float) -> float:
     if by == 0:
         raise sql_error("22012", "division by zero")
     return cents / by
 
 
-def _share(cents: int, by: int) -> int:
-    """Cut towards zero; a division by a float rounds."""
-    return _checked((-1 if _ratio(cents, by) < 0 else 1) * (abs(cents) // abs(by)))
+def divide(cents: int, by: float) -> int:
+    """Division by an integer truncates, and division by a float rounds."""
+    exact = ratio(cents, by)
+    return _checked(exact if isinstance(by, float) else (-1 if exact < 0 else 1) * (abs(cents) // abs(by)))
 
 
 TYPE: Final = TypeDefinition(
@@ -67,17 +76,5 @@ TYPE: Final = TypeDefinition(
     casts=(
         *(CastRow(source, MONEY, "assignment", _of_number) for source in (20, 23, 1700)),
         CastRow(MONEY, 1700, "assignment", lambda cents: Decimal(f"{cents}e-2")),
-    ),
-)
-OPERATORS: Final[tuple[Row, ...]] = (
-    ("+", (MONEY, MONEY), MONEY, add),
-    ("-", (MONEY, MONEY), MONEY, lambda a, b: _checked(a - b)),
-    ("/", (MONEY, MONEY), 701, _ratio),
-    *(("/", (MONEY, by), MONEY, _share) for by in (20, 21, 23)),
-    *(("/", (MONEY, by), MONEY, lambda a, b: _checked(_ratio(a, b))) for by in (700, 701)),
-    *(
-        ("*", pair, MONEY, lambda a, b: _checked(a * b))
-        for by in (20, 21, 23, 700, 701)
-        for pair in ((MONEY, by), (by, MONEY))
     ),
 )

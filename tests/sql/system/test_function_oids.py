@@ -1,0 +1,37 @@
+"""The oids of built-in functions, which rows may store as regproc."""
+
+from txndb.sql.catalog.descriptors import FIRST_USER_ID
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTIONS
+from txndb.sql.system.builtin import Function, function_oid, number_functions
+from txndb.sql.system.functions import catalog_functions
+
+
+def numbered(*more):
+    over_catalog = [Function(0, f.name, f.arg_oids, f.result_oid) for f in catalog_functions()]
+    return {(f.name, f.args): f.oid for f in number_functions([*over_catalog, *more])}
+
+
+def test_no_two_functions_share_an_oid():
+    oids = list(numbered().values())
+    assert len(set(oids)) == len(oids), "assign an oid to the new function in functions.tables"
+    assert max(oids) < FIRST_USER_ID
+
+
+def test_adding_a_function_shifts_no_oid():
+    before, after = numbered(), numbered(Function(0, "aaa", (23,), 23))
+    assert after.pop(("aaa", (23,))) not in before.values()
+    assert after == before
+
+
+def test_released_oids_keep_their_meaning():
+    oids = numbered()
+    assert oids["xidsend", (28,)] == 15243
+    assert oids["now", ()] == 14652
+    assert function_oid("substring", (25, 25, 25)) == 7342
+
+
+def test_a_function_knows_its_extension():
+    assert {one.extension for one in FUNCTIONS["digest"]} == {"pgcrypto"}
+    assert {one.extension for one in FUNCTIONS["strpos"]} == {"", "citext"}
+    assert {"citext", "similarity", "uuid_generate_v4"} <= EXTENSION_NAMES
+    assert not {"strpos", "gen_random_uuid"} & EXTENSION_NAMES

@@ -1,0 +1,100 @@
+"""The functions and operators of binary strings, hashes, and conversions to and from bytea."""
+
+from __future__ import annotations
+
+import hashlib
+from functools import partial
+from typing import Final
+
+from txndb.errors import sql_error
+from txndb.sql.functions.definition import Builtin, Function, Operator
+from txndb.sql.functions.string import CONCATENATION
+from txndb.sql.types.binio import binary_encoder
+from txndb.sql.types.casts import int4_of
+from txndb.sql.types.core import BOOL, BYTEA, FLOAT4, FLOAT8, INT2, INT4, INT8, NAME, TEXT, UUID
+from txndb.sql.types.text import patterns, strings
+from txndb.sql.types.textio import decode_text
+
+
+def _checked_index(size: int, index: int) -> int:
+    if not 0 <= index < size:
+        raise sql_error("2202E", f"index {index} out of valid range, 0..{size - 1}")
+    return index
+
+
+def _set_byte(value: bytes, index: int, byte: int) -> bytes:
+    at = _checked_index(len(value), index)
+    return value[:at] + bytes((byte & 0xFF,)) + value[at + 1 :]
+
+
+def _get_bit(value: bytes, index: int) -> int:
+    at = _checked_index(len(value) * 8, index)
+    return value[at // 8] >> at % 8 & 1
+
+
+def _set_bit(value: bytes, index: int, bit: int) -> bytes:
+    at = _checked_index(len(value) * 8, index)
+    if bit not in (0, 1):
+        raise sql_error("22023", "new bit must be 0 or 1")
+    old = value[at // 8]
+    return _set_byte(value, at // 8, old | 1 << at % 8 if bit else old & ~(1 << at % 8))
+
+
+def _overlay_bytes(value: bytes, new: bytes, start: int, length: int | None = None) -> bytes:
+    if start <= 0:
+        raise sql_error("22011", "negative substring length not allowed")
+    end = int4_of(start + (len(new) if length is None else length)) - 1
+    return value[: start - 1] + new + value[max(end, 0) :]
+
+
+def _require_utf8(encoding: str) -> None:
+    if encoding.upper().replace("-", "").replace("_", "") not in ("UTF8", "UNICODE"):
+        raise sql_error("0A000", f'encoding "{encoding}" is not supported')
+
+
+def _convert_from(value: bytes, encoding: str) -> str:
+    _require_utf8(encoding)
+    return decode_text(value)
+
+
+def _convert_to(value: str, encoding: str) -> bytes:
+    _require_utf8(encoding)
+    return value.encode()
+
+
+def digest(algorithm: str, data: bytes) -> bytes:
+    return hashlib.new(algorithm, data, usedforsecurity=False).digest()
+
+
+BUILTINS: Final[tuple[Builtin, ...]] = (
+    Operator("||", (BYTEA, BYTEA), BYTEA, strings.concatenate, source=CONCATENATION),
+    Operator("~~", (BYTEA, BYTEA), BOOL, patterns.bytea_like),
+    Operator("!~~", (BYTEA, BYTEA), BOOL, lambda value, pattern: not patterns.bytea_like(value, pattern)),
+    Function("length", (BYTEA,), INT4, len, source="len({0})", aliases=("octet_length",)),
+    Function("length", (BYTEA, NAME), INT4, lambda value, encoding: len(_convert_from(value, encoding))),
+    Function("bit_length", (BYTEA,), INT4, lambda value: len(value) * 8),
+    Function("bit_count", (BYTEA,), INT8, lambda value: int.from_bytes(value).bit_count()),
+    Function("btrim", (BYTEA, BYTEA), BYTEA, bytes.strip),
+    Function("ltrim", (BYTEA, BYTEA), BYTEA, bytes.lstrip),
+    Function("rtrim", (BYTEA, BYTEA), BYTEA, bytes.rstrip),
+    Function("substring", (BYTEA, INT4), BYTEA, strings.substring_bytes_from, aliases=("substr",)),
+    Function("substring", (BYTEA, INT4, INT4), BYTEA, strings.substring_bytes, aliases=("substr",)),
+    Function("position", (BYTEA, BYTEA), INT4, strings.byte_position),
+    Function("overlay", (BYTEA, BYTEA, INT4, INT4), BYTEA, _overlay_bytes, optional=1),
+    Function("get_byte", (BYTEA, INT4), INT4, lambda value, index: value[_checked_index(len(value), index)]),
+    Function("set_byte", (BYTEA, INT4, INT4), BYTEA, _set_byte),
+    Function("get_bit", (BYTEA, INT8), INT4, _get_bit),
+    Function("set_bit", (BYTEA, INT8, INT4), BYTEA, _set_bit),
+    Function("encode", (BYTEA, TEXT), TEXT, strings.encode),
+    Function("decode", (TEXT, TEXT), BYTEA, strings.decode),
+    Function("convert_from", (BYTEA, NAME), TEXT, _convert_from),
+    Function("convert_to", (TEXT, NAME), BYTEA, _convert_to),
+    Function("md5", (TEXT,), TEXT, lambda value: digest("md5", value.encode()).hex()),
+    Function("md5", (BYTEA,), TEXT, lambda value: digest("md5", value).hex()),
+    *(Function(f"sha{n}", (BYTEA,), BYTEA, partial(digest, f"sha{n}")) for n in (224, 256, 384, 512)),
+    *(
+        Function(f"{t.name}send", (t,), BYTEA, binary_encoder(t))
+        for t in (BOOL, INT2, INT4, INT8, FLOAT4, FLOAT8)
+    ),
+    Function("uuid_send", (UUID,), BYTEA, bytes),
+)

@@ -1,0 +1,219 @@
+"""Find the overload of a built-in function, aggregate or operator that a call means, as PostgreSQL does.
+
+The result is the overload's record, whose `arg_types` are now what the arguments must be coerced to, variadic ones
+included. The errors are 42883 if no overload fits and 42725 if several do. COALESCE, NULLIF, CASE, GREATEST and LEAST
+are not functions: the binder handles them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any, Final, TypeVar
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.functions.definition import (
+    Aggregate,
+    Builtin,
+    Function,
+    Generic,
+    Operator,
+    SetFunction,
+    Types,
+    identity,
+)
+from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS, volatility_of
+from txndb.sql.functions.resolve import AmbiguousError, bind_polymorphic, choose, concrete
+from txndb.sql.types.casts import find_cast
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import ANY, UNKNOWN, SqlType, all_types, array_of, element_of, format_type
+from txndb.sql.types.ordering import elements
+
+B = TypeVar("B", bound=Builtin)
+F = TypeVar("F", bound=Function)
+
+_CAST_NAMES: Final = {t.name: t for t in all_types() if t.category not in "PXA" and t.name != "interval"}
+_DISTINCT: Final = ("IS DISTINCT FROM", "IS NOT DISTINCT FROM")
+_ADD_CASTS: Final = "You might need to add explicit type casts."
+
+
+def _signature(name: str, arg_types: Sequence[SqlType]) -> str:
+    return f"{name}({', '.join(format_type(t.oid) for t in arg_types)})"
+
+
+def missing(name: str, arg_types: Sequence[SqlType]) -> SqlError:
+    """Return the error for a call that no function fits."""
+    hint = f"No function matches the given name and argument types. {_ADD_CASTS}"
+    return sql_error("42883", f"function {_signature(name, arg_types)} does not exist", hint=hint)
+
+
+def not_unique(name: str, arg_types: Sequence[SqlType]) -> SqlError:
+    """Return the error for a call that several functions fit."""
+    hint = f"Could not choose a best candidate function. {_ADD_CASTS}"
+    return sql_error("42725", f"function {_signature(name, arg_types)} is not unique", hint=hint)
+
+
+def _candidates(overloads: Sequence[B], count: int) -> list[B]:
+    """Return the overloads that take `count` arguments, with variadic arguments written out."""
+    found = []
+    for one in overloads:
+        more = count - len(one.arg_types)
+        if one.variadic is None and not more:
+            found.append(one)
+        elif one.variadic is not None and more >= one.min_variadic:
+            found.append(replace(one, arg_types=one.arg_types + (one.variadic,) * more))
+    return found
+
+
+def _bind_types(overload: B, actual: Types) -> B:
+    """Replace the polymorphic types of an overload by those of the call."""
+    element = bind_polymorphic(overload.args, actual)
+    arg_types = tuple(concrete(oid, element, have) for oid, have in zip(overload.args, actual, strict=True))
+    return replace(overload, arg_types=arg_types, result=concrete(overload.result.oid, element))
+
+
+def _choose(name: str, actual: Types, overloads: Sequence[B]) -> B:
+    candidates, oids = _candidates(overloads, len(actual)), tuple(t.oid for t in actual)
+    try:
+        found = next((one for one in candidates if one.args == oids), None) or choose(candidates, oids)
+    except AmbiguousError:
+        raise not_unique(name, actual) from None
+    if found is None:
+        raise missing(name, actual)
+    return _bind_types(found, actual)
+
+
+def _specialize(found: F) -> F:
+    generic, types = found.fn, found.arg_types
+    if not isinstance(generic, Generic):
+        return found
+    needs = found.needs if generic.needs is None else generic.needs(types)
+    return replace(found, fn=generic(types), needs=needs, volatility=volatility_of(found, needs))
+
+
+def resolve_function(name: str, arg_types: Sequence[SqlType]) -> Function:
+    """Return the scalar function that a call means."""
+    return _resolve_function(name, tuple(arg_types))
+
+
+@lru_cache(maxsize=4096)
+def _resolve_function(name: str, actual: Types) -> Function:
+    overloads, target = FUNCTIONS.get(name, ()), _CAST_NAMES.get(name)
+    if (
+        target is not None
+        and len(actual) == 1
+        and all(one.args != (actual[0].oid,) for one in _candidates(overloads, 1))
+    ):
+        cast = find_cast(actual[0], target)  # `int4(x)` is a cast.
+        if cast is not None:
+            fn, source = (identity, "{0}") if cast.fn is None else (cast.fn, cast.source)
+            return Function(
+                name, actual, target, fn, source=source, needs=cast.needs, volatility=cast.volatility
+            )
+    return _specialize(_choose(name, actual, overloads))
+
+
+def resolve_variadic(name: str, arg_types: Sequence[SqlType]) -> Function:
+    """Return the function for a call whose last argument, marked VARIADIC, is an array of arguments."""
+    *leading, array = arg_types
+    overloads = [
+        replace(one, min_variadic=0)
+        for one in FUNCTIONS.get(name, ())
+        if one.variadic is not None and len(one.arg_types) == len(leading)
+    ]
+    if not overloads:
+        raise missing(name, arg_types)
+    if array.oid == UNKNOWN.oid and (declared := overloads[0].variadic or ANY) != ANY:
+        array = array_of(declared)
+    element = element_of(array)
+    if element is None:
+        raise sql_error("42804", "VARIADIC argument must be an array")
+    one = _specialize(_choose(name, (*leading, element), overloads))
+    *fixed, repeated = one.arg_types
+
+    @lru_cache(maxsize=64)
+    def with_count(count: int) -> Function:
+        return _specialize(_choose(name, (*fixed, *[repeated] * count), overloads))
+
+    def call(ctx: EvalContext, *values: Any) -> Any:
+        given, items = values[:-1], values[-1]
+        if items is not None or name == "format":
+            items = elements(items or [])
+        if items is None or (one.strict and (None in given or None in items)):
+            return None
+        found = with_count(len(items))
+        return found.fn(ctx, *given, *items) if found.needs else found.fn(*given, *items)
+
+    types, volatility = (*fixed, array_of(repeated)), volatility_of(one, "session")
+    return Function(name, types, one.result, call, strict=False, needs="session", volatility=volatility)
+
+
+@lru_cache(maxsize=1024)
+def resolve_set(name: str, arg_types: Types) -> SetFunction:
+    """Return the set-returning function that a call means."""
+    found = _specialize(_choose(name, arg_types, SET_FUNCTIONS[name]))
+    return replace(found, columns=found.columns or ((found.result, name),))
+
+
+def resolve_aggregate(name: str, arg_types: Sequence[SqlType]) -> Aggregate:
+    """Return the aggregate that a call means. `count(*)` is count without arguments."""
+    return _resolve_aggregate(name, tuple(arg_types))
+
+
+@lru_cache(maxsize=1024)
+def _resolve_aggregate(name: str, actual: Types) -> Aggregate:
+    found = _choose(name, actual, AGGREGATES.get(name, ()))
+    step, combine = found.step, found.combine
+    if isinstance(step, Generic) and isinstance(combine, Generic):
+        return replace(found, step=step(found.arg_types), combine=combine(found.arg_types))
+    return found
+
+
+@lru_cache(maxsize=4096)
+def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> Operator:
+    """Return the operator that `left name right` means. A prefix operator has no `left`."""
+    name = "<>" if name == "!=" else name
+    if name in _DISTINCT:
+        return _distinct(name, resolve_operator("=", left or UNKNOWN, right or UNKNOWN))
+    actual = tuple(t for t in (left, right) if t is not None)
+    candidates, oids = _candidates(OPERATORS.get(name, ()), len(actual)), tuple(t.oid for t in actual)
+    known = tuple(oid for oid in oids if oid != UNKNOWN.oid)
+    exact = known * len(oids) if len(known) == 1 else oids  # An untyped operand first takes the other's type.
+    try:
+        if (
+            name == "%" and len(oids) == 2 and not known
+        ):  # A remainder must not be taken for pg_trgm's operator.
+            raise AmbiguousError
+        found = next((one for one in candidates if one.args == exact), None) or choose(candidates, oids)
+    except AmbiguousError:
+        hint = f"Could not choose a best candidate operator. {_ADD_CASTS}"
+        raise sql_error("42725", f"operator is not unique: {_infix(name, left, right)}", hint=hint) from None
+    if found is None:
+        hint = "No operator matches the given name and argument "
+        hint += f"types. {_ADD_CASTS}" if left else "type. You might need to add an explicit type cast."
+        raise sql_error("42883", f"operator does not exist: {_infix(name, left, right)}", hint=hint)
+    return _specialize(_bind_types(found, actual))
+
+
+def _infix(name: str, left: SqlType | None, right: SqlType | None) -> str:
+    before, after = ("" if side is None else format_type(side.oid) for side in (left, right))
+    return f"{before} {name} {after}".strip()
+
+
+def _distinct(name: str, equal: Operator) -> Operator:
+    """Make IS [NOT] DISTINCT FROM, which treats NULL as a value, out of an equality operator."""
+    fn, negated = equal.fn, name == _DISTINCT[0]
+
+    def compare(a: Any, b: Any) -> bool:
+        return (a is b if a is None or b is None else fn(a, b)) is not negated
+
+    def compare_in_session(ctx: EvalContext, a: Any, b: Any) -> bool:
+        return (a is b if a is None or b is None else fn(ctx, a, b)) is not negated
+
+    source = None
+    if equal.source == "({0} == {1})":  # Python's operators already treat None as a value.
+        source = "({0} != {1})" if negated else equal.source
+    return replace(
+        equal, name=name, fn=compare_in_session if equal.needs else compare, source=source, strict=False
+    )

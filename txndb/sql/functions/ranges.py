@@ -1,0 +1,93 @@
+"""The operators, functions and aggregates of ranges and multiranges."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, collect, skip_null, swapped
+from txndb.sql.types.core import BOOL, MULTIRANGES, RANGE_ELEMENTS, TEXT, SqlType, type_by_oid
+from txndb.sql.types.nested import multiranges, ranges
+
+_POSITIONS: Final[dict[str, Callable[[str, str], bool]]] = {
+    "<<": ranges.left_of,
+    ">>": swapped(ranges.left_of),
+    "&<": ranges.not_right_of,
+    "&>": ranges.not_left_of,
+    "-|-": ranges.adjacent,
+}
+_PROPERTIES: Final[dict[str, Callable[[ranges.Range], Any]]] = {
+    "lower_inc": lambda bounds: bounds.lower_included,
+    "upper_inc": lambda bounds: bounds.upper_included,
+    "lower_inf": lambda bounds: bounds.lower is None,
+    "upper_inf": lambda bounds: bounds.upper is None,
+}
+
+
+def _read_bounds(read: Callable[[ranges.Range], Any], if_empty: Any, value: str) -> Any:
+    bounds = ranges.parts(value)
+    return if_empty if bounds is None else read(bounds)
+
+
+def _on_hulls(fn: Callable[..., Any], *values: str) -> Any:
+    return fn(*map(multiranges.hull, values))
+
+
+def _accessors(element: SqlType, t: SqlType) -> Iterator[Function]:
+    yield Function("lower", (t,), element, partial(_read_bounds, lambda bounds: bounds.lower, None))
+    yield Function("upper", (t,), element, partial(_read_bounds, lambda bounds: bounds.upper, None))
+    yield Function("isempty", (t,), BOOL, lambda value: value == ranges.EMPTY)
+    for name, read in _PROPERTIES.items():
+        yield Function(name, (t,), BOOL, partial(_read_bounds, read, False))
+
+
+def _range(element: SqlType, t: SqlType) -> Iterator[Builtin]:
+    yield Function(t.name, (element, element, TEXT), t, ranges.constructor(t.oid), optional=1, strict=False)
+    yield from _accessors(element, t)
+    yield Function("range_merge", (t, t), t, ranges.merge)
+    for symbol, test in _POSITIONS.items():
+        yield Operator(symbol, (t, t), BOOL, test)
+    yield Operator("@>", (t, t), BOOL, ranges.contains)
+    yield Operator("<@", (t, t), BOOL, swapped(ranges.contains))
+    yield Operator("@>", (t, element), BOOL, ranges.contains_element)
+    yield Operator("<@", (element, t), BOOL, swapped(ranges.contains_element))
+    yield Operator("&&", (t, t), BOOL, ranges.overlaps)
+    yield Operator("+", (t, t), t, ranges.union)
+    yield Operator("*", (t, t), t, ranges.intersection)
+    yield Operator("-", (t, t), t, ranges.difference)
+    yield Aggregate("range_intersect_agg", (t,), t, skip_null(ranges.intersection))
+
+
+def _multirange(element: SqlType, single: SqlType, t: SqlType) -> Iterator[Builtin]:
+    yield Function(t.name, (), t, multiranges.of, variadic=single, min_variadic=0, strict=False)
+    yield Function("multirange", (single,), t, multiranges.of)
+    yield Function("range_merge", (t,), single, multiranges.hull)
+    for accessor in _accessors(element, t):
+        yield Function(accessor.name, (t,), accessor.result, partial(_on_hulls, accessor.fn))
+    for pair in ((t, t), (t, single), (single, t)):
+        for symbol, test in _POSITIONS.items():
+            yield Operator(symbol, pair, BOOL, partial(_on_hulls, test))
+        yield Operator("@>", pair, BOOL, lambda a, b: not multiranges.difference(b, a))
+        yield Operator("<@", pair, BOOL, lambda a, b: not multiranges.difference(a, b))
+        yield Operator("&&", pair, BOOL, lambda a, b: bool(multiranges.intersection(a, b)))
+    yield Operator("@>", (t, element), BOOL, multiranges.contains_element)
+    yield Operator("<@", (element, t), BOOL, swapped(multiranges.contains_element))
+    yield Operator("+", (t, t), t, multiranges.of)
+    yield Operator("*", (t, t), t, multiranges.intersection)
+    yield Operator("-", (t, t), t, multiranges.difference)
+    yield Aggregate("range_intersect_agg", (t,), t, skip_null(multiranges.intersection))
+    for given in (single, t):
+        yield Aggregate(
+            "range_agg", (given,), t, collect, final=lambda state: state and multiranges.make(state)
+        )
+
+
+def _builtins() -> Iterator[Builtin]:
+    for multirange_oid, range_oid in MULTIRANGES.items():
+        element, single = type_by_oid(RANGE_ELEMENTS[range_oid]), type_by_oid(range_oid)
+        yield from _range(element, single)
+        yield from _multirange(element, single, type_by_oid(multirange_oid))
+
+
+BUILTINS: Final = tuple(_builtins())

@@ -1,0 +1,59 @@
+"""generate_series. Its rows are made on demand, because there may be millions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from decimal import Decimal
+from functools import partial
+from typing import Final
+
+from txndb.errors import sql_error
+from txndb.sql.functions.definition import Builtin, SetFunction
+from txndb.sql.types.arithmetic import timestamptz_add_interval
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import INT4, INT8, INTERVAL, NUMERIC, TIMESTAMP, TIMESTAMPTZ
+from txndb.sql.types.datetime.interval import Interval, add_to_timestamp
+from txndb.sql.types.numeric import decimals
+
+
+def _ascends(step: int | Decimal) -> bool:
+    if step == 0:
+        raise sql_error("22023", "step size cannot equal zero")
+    return step > 0
+
+
+def _integers(start: int, stop: int, step: int = 1) -> Iterator[tuple[int]]:
+    return zip(range(start, stop + (1 if _ascends(step) else -1), step))
+
+
+def _numerics(value: Decimal, stop: Decimal, step: Decimal = Decimal(1)) -> Iterator[tuple[Decimal]]:
+    for name, given in (("start value", value), ("stop value", stop), ("step size", step)):
+        if not given.is_finite():
+            raise sql_error("22023", f"{name} cannot be {'NaN' if given.is_nan() else 'infinity'}")
+    ascends = _ascends(step)
+    while value <= stop if ascends else value >= stop:
+        yield (value,)
+        value = decimals.add(value, step)
+
+
+def _timestamps(
+    value: int, stop: int, step: Interval, add: Callable[[int, Interval], int] = add_to_timestamp
+) -> Iterator[tuple[int]]:
+    ascends = _ascends(add_to_timestamp(0, step))
+    while value <= stop if ascends else value >= stop:
+        yield (value,)
+        value = add(value, step)
+
+
+def _in_zone(ctx: EvalContext, start: int, stop: int, step: Interval) -> Iterator[tuple[int]]:
+    return _timestamps(start, stop, step, partial(timestamptz_add_interval, ctx))
+
+
+_series = partial(SetFunction, "generate_series")
+BUILTINS: Final[tuple[Builtin, ...]] = (
+    _series((INT4, INT4, INT4), INT4, _integers, optional=1),
+    _series((INT8, INT8, INT8), INT8, _integers, optional=1),
+    _series((NUMERIC, NUMERIC, NUMERIC), NUMERIC, _numerics, optional=1),
+    _series((TIMESTAMP, TIMESTAMP, INTERVAL), TIMESTAMP, _timestamps),
+    _series((TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL), TIMESTAMPTZ, _in_zone, needs="session"),
+)
