@@ -74,12 +74,12 @@ def test_M7_a_split_between_a_recovery_and_its_first_step_ends_no_node() -> None
     async def begin() -> None:
         replica = world.store.slots[RangeId(1)].replica
         replica.leaseholder = cast(Any, Leaseholder())
-        node.upkeep._drop(replica, txn.attempt)
+        node.background_tasks._drop(replica, txn.attempt)
         record.parts.clear()
 
     world.run(begin())
     world.turn()
-    assert not world.failures and node.upkeep._recovering
+    assert not world.failures and node.background_tasks._recovering
 
 
 def test_a_node_closes_while_the_last_of_its_tasks_ends() -> None:

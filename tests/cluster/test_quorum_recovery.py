@@ -39,7 +39,7 @@ def test_no_node_id_is_used_again():
 def test_a_range_whose_replica_here_is_hollow_is_named():
     world = PlaceWorld(3, 2)
     node = world.node(3)
-    world.until(lambda: not world.node(1).upkeep.index.due, 3)
+    world.until(lambda: not world.node(1).background_tasks.index.due, 3)
     world.wait(0.2)
     world.isolate(3)
     node.store.hollow(node.store.slots[2])

@@ -13,7 +13,7 @@ from tests.ranges.test_deadspans import begun, write
 from txndb.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.leaseholder import NEWEST
-from txndb.ranges.pages import PageCache, Shelf
+from txndb.ranges.pages import PageCache, PageLru
 from txndb.storage import mvcc
 
 
@@ -34,7 +34,7 @@ def test_digests_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pyt
     script = begun()
     holder, state = script.at.leaseholder, script.at.state
     monkeypatch.setattr(holder._reader, "_compile", lambda program: mvcc.ScanReducer(_joined, 4))
-    monkeypatch.setattr(holder._reader, "_shelf", shelf := Shelf(4000))
+    monkeypatch.setattr(holder._reader, "_shelf", shelf := PageLru(4000))
     keys = [b"k%02d" % number for number in range(40)]
     kept = 0
     for now in range(1, 600):
@@ -55,7 +55,7 @@ def test_digests_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pyt
     assert kept > 20
 
 
-def _must_be_sound(pages: PageCache, shelf: Shelf) -> None:
+def _must_be_sound(pages: PageCache, shelf: PageLru) -> None:
     assert shelf.bytes == sum(page.size for page in shelf.pages) <= shelf.bytes_max
     assert sorted(page.start for page in shelf.pages) == pages.starts
     ends = sorted((page.start, page.end) for page in shelf.pages)
@@ -63,7 +63,7 @@ def _must_be_sound(pages: PageCache, shelf: Shelf) -> None:
 
 
 def test_the_page_used_last_leaves_last() -> None:
-    pages, shelf = PageCache(), Shelf(3000)
+    pages, shelf = PageCache(), PageLru(3000)
     for number in range(5):
         pages.keep(b"%d" % number, b"%d" % (number + 1), Timestamp(1), b"r" * 500, shelf)
         first = pages.at(b"0", b"9", 1)

@@ -29,9 +29,9 @@ def test_work_that_loses_is_replayed_with_the_age_of_its_first_attempt() -> None
 
 
 @pytest.mark.parametrize(
-    ("worn_out", "words"), [("", "told to fail"), ("the row is busy", "the row is busy")]
+    ("exhausted_message", "words"), [("", "told to fail"), ("the row is busy", "the row is busy")]
 )
-def test_it_gives_up_after_so_many_attempts(worn_out: str, words: str) -> None:
+def test_it_gives_up_after_so_many_attempts(exhausted_message: str, words: str) -> None:
     kv = FakeKV()
     kv.fail_commits = 9
 
@@ -40,7 +40,7 @@ def test_it_gives_up_after_so_many_attempts(worn_out: str, words: str) -> None:
         await txn.commit()
 
     with pytest.raises(RetryError, match=words):
-        asyncio.run(run(kv, work, attempts_max=3, worn_out=worn_out))
+        asyncio.run(run(kv, work, attempts_max=3, exhausted_message=exhausted_message))
     assert kv.fail_commits == 6
 
 

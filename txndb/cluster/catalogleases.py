@@ -436,8 +436,10 @@ class NodeLeases:
             except SnapshotTooOldError as error:
                 raise RetryError("its outcome came too late to read the catalogue as of then") from error
 
-        worn_out = "the catalogue stayed locked"
-        await run(node, take, age=own_age, attempts_max=ACQUIRE_ATTEMPTS_MAX, worn_out=worn_out)
+        exhausted_message = "the catalogue stayed locked"
+        await run(
+            node, take, age=own_age, attempts_max=ACQUIRE_ATTEMPTS_MAX, exhausted_message=exhausted_message
+        )
 
     async def _write_row(self, txn: Txn) -> tuple[LeaseRow, int]:
         node = self._node

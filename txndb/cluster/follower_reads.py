@@ -28,7 +28,7 @@ LAG_US: Final = 4_000_000
 or two."""
 
 
-class NearbyReads:
+class FollowerReads:
     """Routes the follower reads of one gateway."""
 
     def __init__(self, node: NodeRole) -> None:

@@ -81,11 +81,11 @@ class Health:
 
     async def watch(self) -> None:
         """Log changes of the cluster's health for as long as the node runs."""
-        slumber, present = ScanBackoff(), set[NodeId]()
+        scan_backoff, present = ScanBackoff(), set[NodeId]()
         while True:
             await asyncio.sleep(LOOK_S)
             earlier, present = present, self.present()
-            if present == earlier and slumber.skips(self._node.store):
+            if present == earlier and scan_backoff.skips(self._node.store):
                 continue
             before, self.troubles = self.troubles, self._troubles()
             for name, over in _OVER.items():

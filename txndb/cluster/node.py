@@ -26,7 +26,7 @@ from txndb.cluster import activity, tracer
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import BOUND_MAX_US, ClockBound
 from txndb.cluster.environment import Environment
-from txndb.cluster.follower_reads import NearbyReads
+from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
@@ -109,17 +109,17 @@ class Node:
         self.introduced: dict[NodeId, None] = {}
         self._admitted = False
         self.transactions: dict[bytes, Attempt] = {}
-        self.questions = questions.Questions(self)
+        self.questions = questions.MemberCalls(self)
         self.placement = Placement(self, self._on_policy)
         self._refused = self.placement.keeper.refused()
         self.retired = asyncio.Event()
         """Set when the node is decommissioned. The code that runs the node then stops it gracefully."""
-        self.nearby = NearbyReads(self)
+        self.nearby = FollowerReads(self)
         self.sql = SqlNode(self, self.placement, self.nearby)
         self.compile_program: ProgramCompiler = self.sql.compile_program
-        self.upkeep = BackgroundTasks(self, self.placement)
-        self.growth = self.upkeep.growth
-        self.health = Health(self, self.upkeep.heard_us)
+        self.background_tasks = BackgroundTasks(self, self.placement)
+        self.growth = self.background_tasks.growth
+        self.health = Health(self, self.background_tasks.heard_us)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._counter = 0
@@ -222,12 +222,12 @@ class Node:
         if newborn and not join:
             await self._bootstrap()
         elif newborn:
-            await self._become_somebody(join)
+            await self._acquire_identity(join)
         for member in load_members(self.engine):
             if self.policy.stage(member.node) is not Stage.DECOMMISSIONED:
                 self.membership.members[member.node] = member
         self.body.transport.start(self.node, self.incarnation, self.cluster_id, self)
-        self.upkeep.start()
+        self.background_tasks.start()
         self.spawn(self.health.watch(), "health")
         newcomer = self.identity.joining
         if newcomer:
@@ -253,7 +253,7 @@ class Node:
             if join:
                 self.spawn(joining.announce(self, join), "announce")
         self.placement.on_news()
-        await self.upkeep.compare_clocks()
+        await self.background_tasks.compare_clocks()
         await self._until_serving()
         await self.sql.start()
         self.health.started = True
@@ -289,7 +289,7 @@ class Node:
         await self._take_identity(identity, fresh=True, birth=birth)
         self.store.load()
 
-    async def _become_somebody(self, addresses: list[str]) -> None:
+    async def _acquire_identity(self, addresses: list[str]) -> None:
         """Get a node id from a member and store it. The node is not a member yet."""
         response = await joining.ask_to_join(self, addresses, id_only=True)
         identity = Identity(
@@ -322,10 +322,10 @@ class Node:
 
     async def drain(self) -> None:
         """For a graceful stop, release the catalog lease and transfer all range leases. Best effort, with a timeout."""
-        self._draining = self.placement.roster.stopping = True
+        self._draining = self.placement.store_pool.stopping = True
         self.placement.on_news()
         await self.sql.leases.give_up()
-        await self.upkeep.hand_over_leases()
+        await self.background_tasks.hand_over_leases()
 
     def retire(self) -> None:
         if not self.retired.is_set():
@@ -350,7 +350,7 @@ class Node:
         if self._closed:
             return
         self._closed = True
-        self.upkeep.stop()
+        self.background_tasks.stop()
         for task in list(self._tasks):
             task.cancel()
         while self._tasks:
@@ -464,7 +464,9 @@ class Node:
     def on_serving(self, replica: Replica) -> None:
         if replica.state is not None:
             self.cache.insert(replica.state.descriptor, replica.replica_id)
-            self.upkeep.index.publish(replica.state.descriptor)  # the previous leader may not have done it
+            self.background_tasks.index.publish(
+                replica.state.descriptor
+            )  # the previous leader may not have done it
 
     def on_descriptor(self, descriptor: RangeDescriptor) -> None:
         self.cache.insert(descriptor)
@@ -473,16 +475,16 @@ class Node:
         holder = slot.replica.leaseholder if slot is not None else None
         # A freeze changes no route, and publishing it would lock range 1, which may be the left half of this merge.
         if holder is not None and holder.state.freeze is None:
-            self.upkeep.index.publish(descriptor)
+            self.background_tasks.index.publish(descriptor)
 
     def on_checksum(self, replica: Replica, effect: Effect) -> None:
         self.placement.consistency.on_command(replica, effect)
 
     def on_superseded(self, range_id: RangeId) -> None:
-        self.placement.strays.suspect(range_id)
+        self.placement.replica_gc.suspect(range_id)
 
     def on_collected(self, replica: Replica, effect: Effect) -> None:
-        self.upkeep.garbage.on_collected(replica, effect)
+        self.background_tasks.garbage.on_collected(replica, effect)
 
     def start_snapshot(self, replica: Replica, to: ReplicaId) -> None:
         self.placement.sender.start(replica, to)
@@ -557,10 +559,10 @@ class Node:
             txn.on_wound("an older transaction needed its locks", item.key, item.winner)
 
     def _on_alive_query(self, sender: NodeId, item: AliveQuery) -> None:
-        self.send(sender, self.upkeep.who_lives(item))
+        self.send(sender, self.background_tasks.who_lives(item))
 
     def _on_alive_reply(self, sender: NodeId, item: AliveReply) -> None:
-        self.upkeep.on_alive(item)
+        self.background_tasks.on_alive(item)
 
     def _on_members(self, sender: NodeId, item: Members) -> None:
         self.introduced[sender] = None
@@ -570,7 +572,7 @@ class Node:
     def _on_descriptors(self, sender: NodeId, item: Descriptors) -> None:
         for descriptor in item.descriptors:
             self.cache.insert(descriptor)
-            self.placement.strays.on_descriptor(descriptor)
+            self.placement.replica_gc.on_descriptor(descriptor)
         if not item.descriptors and (held := self.store.descriptors()):
             self.send(sender, Descriptors(held))
 
@@ -647,7 +649,7 @@ class Node:
         if method == claim.METHOD:
             return claim.answer_claim(self.cluster_id, self.node, self.membership.members, payload)
         if method == activity.METHOD:
-            return self.sql.surveyor.on_call(payload)
+            return self.sql.activity_collector.on_call(payload)
         if method == tracer.METHOD:
             return self.sql.tracer.on_call(payload)
         if method == "cluster-id":
@@ -724,7 +726,7 @@ class Node:
 
     def replica_digests(self) -> dict[int, tuple[int, bytes]]:
         """Per range held here: (applied index, hash of its whole replicated state)."""
-        return self.upkeep.digests()
+        return self.background_tasks.digests()
 
     def pending(self) -> list[str]:
         """List the locks, transactions and waiters still held, and any reason not to serve. Empty on an idle node."""

@@ -5,7 +5,7 @@ finds a gap asks for the missing messages.
 
 Invariants:
 1. A node delivers what another one sent in the order of its numbers, each once.
-2. A message is lost only to a node that could not be reached while `KEPT_MAX` messages or `KEPT_BYTES` followed
+2. A message is lost only to a node that could not be reached while `RETAINED_MAX` messages or `RETAINED_BYTES` followed
    it, to one that reaches this node for the first time, and when this node ends before it has reached the other.
 """
 
@@ -22,8 +22,8 @@ from txndb.ids import NodeId
 from txndb.sql.session.notifications import Notification, Notifications
 from txndb.versions import Since
 
-KEPT_MAX: Final = 10_000
-KEPT_BYTES: Final = 16 * 1024 * 1024
+RETAINED_MAX: Final = 10_000
+RETAINED_BYTES: Final = 16 * 1024 * 1024
 MESSAGE_TEXTS: Final = 100
 """The most notifications in one message, which may then take 800 KB."""
 
@@ -59,7 +59,7 @@ class Notifier:
     def _keep(self, item: Notified) -> None:
         self._kept.append(item)
         self._kept_bytes += _size(item)
-        while len(self._kept) > KEPT_MAX or (self._kept_bytes > KEPT_BYTES and len(self._kept) > 1):
+        while len(self._kept) > RETAINED_MAX or (self._kept_bytes > RETAINED_BYTES and len(self._kept) > 1):
             self._kept_bytes -= _size(self._kept.popleft())
 
     def on_time(self) -> None:

@@ -13,11 +13,11 @@ from txndb.encoding.keys import TABLES, decode_element, table_prefix
 from txndb.ids import NodeId
 from txndb.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
 
-Demands = tuple[str, ...]
+LocalityConstraints = tuple[str, ...]
 """Locality constraints, each `+key=value` (required) or `-key=value` (prohibited)."""
 
 
-def meets(locality: tuple[str, ...], demands: Demands) -> bool:
+def meets(locality: tuple[str, ...], demands: LocalityConstraints) -> bool:
     """Return whether a locality satisfies all constraints."""
     return all((demand[1:] in locality) == (demand[0] == "+") for demand in demands)
 
@@ -37,9 +37,9 @@ class Zone(msgspec.Struct, frozen=True, omit_defaults=True):
     """A zone configuration: how some ranges are replicated. The fields are named as in SQL."""
 
     num_replicas: int = REPLICATION_FACTOR
-    constraints: tuple[tuple[Demands, int], ...] = ()
+    constraints: tuple[tuple[LocalityConstraints, int], ...] = ()
     """Each constraint with the number of replicas that it applies to, or 0 for all."""
-    lease_preferences: tuple[Demands, ...] = ()
+    lease_preferences: tuple[LocalityConstraints, ...] = ()
     range_max_bytes: int = RANGE_BYTES_SPLIT
 
     def admits(self, locality: tuple[str, ...]) -> bool:

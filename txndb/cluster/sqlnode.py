@@ -6,7 +6,7 @@ import asyncio
 
 from txndb.cluster.activity import ActivityCollector
 from txndb.cluster.catalogleases import NodeLeases
-from txndb.cluster.follower_reads import NearbyReads
+from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.notifier import Notifier
 from txndb.cluster.placement.control import Control
 from txndb.cluster.placement.placement import Placement
@@ -35,16 +35,16 @@ from txndb.txn.run import run
 from txndb.txn.tracing import Span
 from txndb.versions import Since
 
-CHANCE_BITS = 53
+RANDOM_BITS = 53
 GARBAGE_CHUNKS_MAX = 200
 """The most chunks of 2,000 keys per round, which is about ten seconds of work a minute."""
-READ_ANEW_S = 0.05
+READ_RETRY_S = 0.05
 
 
 class SqlNode:
     """Connects the SQL layer to its node, and is the `Admin` of its sessions."""
 
-    def __init__(self, node: NodeRole, placement: Placement, nearby: NearbyReads) -> None:
+    def __init__(self, node: NodeRole, placement: Placement, nearby: FollowerReads) -> None:
         self._node = node
         self.control = Control(node, placement, nearby)
         self._collecting = False
@@ -55,7 +55,7 @@ class SqlNode:
             node,
             self.leases,
             wall_us=time.wall_us,
-            random=lambda: rand.randrange(1 << CHANCE_BITS) / (1 << CHANCE_BITS),
+            random=lambda: rand.randrange(1 << RANDOM_BITS) / (1 << RANDOM_BITS),
             random_bytes=lambda count: bytes(rand.randrange(256) for _ in range(count)),
             admin=self,
             virtual=system_schemas(),
@@ -66,12 +66,12 @@ class SqlNode:
         )
         self.services.sequences.peers = SequencePeers(node, self.services.sequences)
         self.services.virtual.register_function(follower_function(self.services))
-        for table in InternalTables(node, placement.roster).tables():
+        for table in InternalTables(node, placement.store_pool).tables():
             self.services.virtual.register(table)
         self.notifier = Notifier(node, self.services.notifications)
         self.tracer = Tracer(node)
         self.services.statements.log = node.body.event
-        self.surveyor = ActivityCollector(node, self.services.sessions)
+        self.activity_collector = ActivityCollector(node, self.services.sessions)
 
     async def start(self) -> None:
         """Write the first rows of a cluster that has none: a new one, or one whose first start was cut short.
@@ -85,7 +85,7 @@ class SqlNode:
                     await self._write_first_rows()
                 return
             except (SnapshotTooOldError, RetryError, UnavailableError, OutcomeUnknownError):
-                await asyncio.sleep(READ_ANEW_S)
+                await asyncio.sleep(READ_RETRY_S)
 
     async def _write_first_rows(self) -> None:
         async def write(txn: Txn) -> None:
@@ -156,5 +156,5 @@ class SqlNode:
         """Called about once a second."""
         self.leases.on_time()
         self.notifier.on_time()
-        self.surveyor.on_time()
+        self.activity_collector.on_time()
         self.tracer.on_time()

@@ -72,7 +72,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     program: bytes
     wait_us: int = 0
     patient: bool = False
-    may_pass: bool = False
+    allow_optimistic: bool = False
     """If an older transaction writes in the page, lock only the matching rows and not the span. The gateway reads the
     page again at the commit timestamp. Since cluster version 3."""
     wait_policy: int = BLOCK
@@ -251,7 +251,7 @@ class DowngradeLocks(msgspec.Struct, frozen=True, array_like=True, tag=20):
     """The (start, end, mode) in which span locks are released. Since cluster version 4."""
 
 
-class SetBorder(msgspec.Struct, frozen=True, array_like=True, tag=21):
+class SetMergeable(msgspec.Struct, frozen=True, array_like=True, tag=21):
     """Set whether the range that begins at `key` may be merged away. This and all later requests need cluster version
     3."""
 
@@ -299,7 +299,7 @@ Request = (
     | Ingest
     | Bound
     | DowngradeLocks
-    | SetBorder
+    | SetMergeable
     | Freeze
     | Merge
     | Close
@@ -328,7 +328,7 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     newest: Timestamp
     resume: bytes
     passed: bool = False
-    """Only the rows are locked, not the span (`Scan.may_pass`)."""
+    """Only the rows are locked, not the span (`Scan.allow_optimistic`)."""
     versions: bytes = b""
     """For a scan with a period: a list of `Version` as msgpack. `newest` is then the next page's `first_at`."""
 

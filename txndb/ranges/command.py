@@ -165,7 +165,7 @@ class MergeCommand(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=Fals
     right: RangeDescriptor
 
 
-class BorderCommand(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
+class SetMergeableCommand(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
     """Start the next generation, and set whether the range may be merged into its left neighbour."""
 
     term: int
@@ -203,7 +203,7 @@ Command = (
     | FreezeCommand
     | ThawCommand
     | MergeCommand
-    | BorderCommand
+    | SetMergeableCommand
     | CloseCommand
     | ChecksumCommand
 )

@@ -46,7 +46,7 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
     neighbour: RangeId = RangeId(0)
     """The range that begins at `end`. It is tracked from the first merge on, after which a boundary may be
     recreated."""
-    swallowed_max: RangeId = RangeId(0)
+    merged_id_max: RangeId = RangeId(0)
     """The highest id of any range that began among these keys and was merged away."""
 
     @property
@@ -74,7 +74,7 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         """Whether a replica of this range was permanently removed, as opposed to not added yet (G5)."""
         return replica >> SEQUENCE_BITS < self.next_sequence and replica not in self.config.members
 
-    def has_swallowed(self, other: RangeDescriptor) -> bool:
+    def has_merged(self, other: RangeDescriptor) -> bool:
         """Whether `other` was merged into this range. A range that still exists keeps its start key."""
         newer = self.generation > other.generation
         return newer and self.range_id != other.range_id and self.contains(other.start)

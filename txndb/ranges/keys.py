@@ -32,7 +32,7 @@ def replica_key(range_id: RangeId) -> bytes:
     return range_key(range_id, b"r")
 
 
-def absence_key(range_id: RangeId) -> bytes:
+def marker_key(range_id: RangeId) -> bytes:
     """The key that says why this store has no state for a replica in its Raft log (`state.UninitializedMarker`)."""
     return range_key(range_id, b"x")
 

@@ -38,7 +38,6 @@ from txndb.limits import (
 from txndb.ranges import api
 from txndb.ranges.command import (
     AbortCommand,
-    BorderCommand,
     BoundCommand,
     CloseCommand,
     Command,
@@ -50,6 +49,7 @@ from txndb.ranges.command import (
     OnePhaseCommand,
     PrepareCommand,
     ResolveCommand,
+    SetMergeableCommand,
     SplitCommand,
 )
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
@@ -67,8 +67,8 @@ from txndb.ranges.lockitems import (
 from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
 from txndb.ranges.meter import Meter
 from txndb.ranges.outputs import Answer, Handle, Handover, Lost, Outbox, WakeIn
-from txndb.ranges.pages import Shelf
-from txndb.ranges.reading import Matcher, Reader
+from txndb.ranges.pages import PageLru
+from txndb.ranges.reading import Matcher, ReplicaReader
 from txndb.ranges.state import UNBOUNDED, Effect, Prepared, RangeState, Verdict
 from txndb.ranges.waits import Parked, Waits
 from txndb.storage import mvcc
@@ -135,7 +135,7 @@ class Leaseholder:
         clock: Clock,
         term: int,
         compile_program: Callable[[bytes], Matcher],
-        shelf: Shelf | None = None,
+        shelf: PageLru | None = None,
     ) -> None:
         self.state = state
         self.clock = clock
@@ -154,7 +154,7 @@ class Leaseholder:
         """A freeze or a merge that has not applied yet. No request is served meanwhile."""
         self._leadership = leadership
         self._out = out
-        self._reader = Reader(state, clock, compile_program, shelf if shelf is not None else Shelf())
+        self._reader = ReplicaReader(state, clock, compile_program, shelf if shelf is not None else PageLru())
         self._waits = Waits(clock.source, out)
         self._proposals: dict[int, Proposal] = {}
         self._by_attempt: dict[bytes, Proposal] = {}
@@ -182,8 +182,8 @@ class Leaseholder:
             api.LockSpan: self._on_lock_span,
             api.Ingest: self._on_ingest,
             api.Bound: self._on_bound,
-            api.DowngradeLocks: self._on_loosen,
-            api.SetBorder: self._on_set_border,
+            api.DowngradeLocks: self._on_downgrade_locks,
+            api.SetMergeable: self._on_set_mergeable,
             api.Freeze: self._on_freeze,
             api.Merge: self._on_merge,
             api.Close: self._on_close,
@@ -200,7 +200,7 @@ class Leaseholder:
             SplitCommand: self._complete_plain,
             IngestCommand: self._complete_ingest,
             BoundCommand: self._complete_bound,
-            BorderCommand: self._complete_plain,
+            SetMergeableCommand: self._complete_plain,
             FreezeCommand: self._complete_plain,
             MergeCommand: self._complete_merge,
         }
@@ -368,7 +368,7 @@ class Leaseholder:
             return None
         return self.state.prepares.get(attempt)
 
-    def is_at_long_work(self) -> bool:
+    def has_long_transaction(self) -> bool:
         """Whether a transaction would lose much work with its locks. Operations that can wait should not risk them."""
         before = self.clock.earliest() - make_timestamp(LONG_US)
         entries = self.locks.entries.values()
@@ -609,7 +609,7 @@ class Leaseholder:
             return None
         if not entry.heard_us:
             entry.heard_us = self.clock.source.monotonic_us()
-            if entry.loosened is not None:  # its first request
+            if entry.downgrade_number is not None:  # its first request
                 entry.patient = patient
         if entry.patient and not patient:  # from now on age decides, and it may block an older transaction
             entry.patient = False
@@ -645,7 +645,7 @@ class Leaseholder:
         if len(items) > RUN_MIN and entry.has_many_points and self.locks.is_free(entry, start, end):
             items = [(start, end, EXCLUSIVE)]
         may_wound = request.wait_policy == api.BLOCK
-        passed = request.may_pass and self.locks.has_writer(entry, start, end, only_older=may_wound)
+        passed = request.allow_optimistic and self.locks.has_writer(entry, start, end, only_older=may_wound)
         # Never skip a prepared write: its client may already know that it committed.
         passed = passed and all(one.part_of(start, end) is None for one in self.state.prepares.values())
         if passed:
@@ -1089,7 +1089,7 @@ class Leaseholder:
                 self._end_entry(entry)
         return api.Ok()
 
-    def _on_loosen(self, request: api.DowngradeLocks, handle: Handle) -> api.Response | None:
+    def _on_downgrade_locks(self, request: api.DowngradeLocks, handle: Handle) -> api.Response | None:
         """Never answer `Moved`: the request's number must be recorded here. Keys that a split took stay locked."""
         entry = self.locks.find(request.txn.attempt, request.token)
         if entry is not None:
@@ -1102,7 +1102,7 @@ class Leaseholder:
             return api.Moved([descriptor])
         size = self.state.engine.approximate_bytes(*self.state.spans()[-1]) if request.measure else 0
         return api.Description(
-            descriptor, self.state.replica_id, max(size, self.state.weight_bytes), self.meter.load
+            descriptor, self.state.replica_id, max(size, self.state.measured_bytes), self.meter.load
         )
 
     # -- closed timestamps ---------------------------------------------------------------------------------
@@ -1140,13 +1140,13 @@ class Leaseholder:
         busy = self.frozen or self._merging or self._split or self.state.freeze
         return self.serving and not busy
 
-    def _on_set_border(self, request: api.SetBorder, handle: Handle) -> api.Response | None:
+    def _on_set_mergeable(self, request: api.SetMergeable, handle: Handle) -> api.Response | None:
         here = self.state.descriptor
         if not here.contains(request.key):
             return api.Moved([here])
         if here.start != request.key or here.loose == request.loose:
             return api.Ok()
-        self._propose(BorderCommand(self.term, here.generation, request.loose), _BORDER, None, handle)
+        self._propose(SetMergeableCommand(self.term, here.generation, request.loose), _BORDER, None, handle)
         return None
 
     def _on_freeze(self, request: api.Freeze, handle: Handle) -> api.Response | None:
@@ -1162,7 +1162,7 @@ class Leaseholder:
         if here != request.left:
             return api.Moved([here])
         if right is None:
-            self._propose(BorderCommand(self.term, here.generation, here.loose), _BORDER, None, handle)
+            self._propose(SetMergeableCommand(self.term, here.generation, here.loose), _BORDER, None, handle)
         elif self.is_at_rest() and here.may_merge(right):
             self._merging = self._propose(
                 MergeCommand(self.term, here.generation, right), _BORDER, None, handle
@@ -1179,9 +1179,11 @@ class Leaseholder:
             return api.Moved([descriptor])
         if request.key == descriptor.start:
             return (
-                api.Ok() if request.loose else self._on_set_border(api.SetBorder(request.key, False), handle)
+                api.Ok()
+                if request.loose
+                else self._on_set_mergeable(api.SetMergeable(request.key, False), handle)
             )
-        if request.right_id <= descriptor.swallowed_max:
+        if request.right_id <= descriptor.merged_id_max:
             # Perhaps a late copy: every node has that range's tombstone, and would delete the right half (P5).
             return api.Moved([descriptor])
         if descriptor.outgoing:

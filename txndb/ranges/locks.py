@@ -78,8 +78,8 @@ class LockEntry:
         "attempt",
         "bound",
         "decided",
+        "downgrade_number",
         "heard_us",
-        "loosened",
         "patient",
         "points",
         "resolved",
@@ -111,7 +111,7 @@ class LockEntry:
         self.heard_us = 0
         """When the gateway was last known to hold this attempt (monotonic)."""
         self.patient = False
-        self.loosened: int | None = None
+        self.downgrade_number: int | None = None
         """The number of its last `DowngradeLocks`. None in a transferred entry, which downgrades nothing any more."""
 
     def may_wound(self, holder: LockEntry) -> bool:
@@ -222,7 +222,7 @@ class LockTable:
             return None
         if entry is None:
             entry = self.entries[txn.attempt] = LockEntry(txn, self._new_token())
-            entry.loosened = 0
+            entry.downgrade_number = 0
         return entry
 
     def find(self, attempt: bytes, token: bytes) -> LockEntry | None:
@@ -412,9 +412,13 @@ class LockTable:
 
     def loosen(self, entry: LockEntry, request: DowngradeLocks) -> None:
         """Downgrade or release some of an entry's locks, and grant the waiters that can go on."""
-        if entry.state is not EntryState.ACTIVE or entry.loosened is None or request.number <= entry.loosened:
+        if (
+            entry.state is not EntryState.ACTIVE
+            or entry.downgrade_number is None
+            or request.number <= entry.downgrade_number
+        ):
             return
-        entry.loosened = request.number
+        entry.downgrade_number = request.number
         points = entry.points
         gone = {key: points.pop(key) for key in (*request.shared, *request.freed) if key in points}
         self._free(entry, gone)

@@ -31,7 +31,7 @@ class Page(msgspec.Struct, eq=False):
     newest: Timestamp
     rows: bytes
     home: PageCache
-    shelf: Shelf
+    shelf: PageLru
 
     @property
     def size(self) -> int:
@@ -39,7 +39,7 @@ class Page(msgspec.Struct, eq=False):
         return len(self.rows) + 2 * len(self.start) + 400
 
 
-class Shelf:
+class PageLru:
     """The pages of all ranges of a node, the least recently used first."""
 
     def __init__(self, bytes_max: int = KEPT_PAGES_BYTES_MAX) -> None:
@@ -83,7 +83,7 @@ class PageCache:
         place = bisect_right(self.starts, start)
         return min(self.starts[place], end) if place < len(self.starts) else end
 
-    def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, shelf: Shelf) -> None:
+    def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, shelf: PageLru) -> None:
         """Cache the rows that a scan found in [start, end), where no newer version exists."""
         place = bisect_left(self.starts, start)
         if place < len(self.starts) and self.starts[place] < end:

@@ -12,7 +12,7 @@ from txndb.clock import Clock
 from txndb.ids import Timestamp
 from txndb.limits import ANSWER_BYTES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX, SCAN_PAGE_US_MAX
 from txndb.ranges import api
-from txndb.ranges.pages import Shelf
+from txndb.ranges.pages import PageLru
 from txndb.ranges.state import RangeState
 from txndb.storage import history, mvcc
 from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
@@ -23,11 +23,11 @@ DEAD_PAIRS_MIN: Final = 256
 Matcher = Callable[[bytes], bool] | mvcc.ScanReducer
 
 
-class Reader:
+class ReplicaReader:
     """Reads the state of one replica."""
 
     def __init__(
-        self, state: RangeState, clock: Clock, compile_program: Callable[[bytes], Matcher], shelf: Shelf
+        self, state: RangeState, clock: Clock, compile_program: Callable[[bytes], Matcher], shelf: PageLru
     ) -> None:
         self.state = state
         self.clock = clock

@@ -49,8 +49,8 @@ from txndb.ranges.outputs import (
     Serves,
     SplitApplied,
 )
-from txndb.ranges.pages import Shelf
-from txndb.ranges.reading import Reader
+from txndb.ranges.pages import PageLru
+from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
 from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict
 
@@ -70,7 +70,7 @@ def brings_data(command: Command) -> bool:
     return not all(key.startswith((META, CLUSTER)) for key, _ in command.writes)
 
 
-class Room:
+class NodeResources:
     """The node's resources that its replicas share. The store updates them when it checks the disk (P1)."""
 
     __slots__ = ("absent", "for_entries", "full_peers", "is_left", "pages")
@@ -83,7 +83,7 @@ class Room:
         a node that filled its last byte could not restart."""
         self.full_peers: set[NodeId] = set()
         """The other members without room for data, by their last answers."""
-        self.pages = Shelf()
+        self.pages = PageLru()
         """The memory for cached pages of rows."""
         self.absent: set[NodeId] = set()
         """The unreachable members. No range stays awake for them."""
@@ -94,7 +94,7 @@ class Replica:
 
     def __init__(
         self,
-        room: Room,
+        room: NodeResources,
         range_id: RangeId,
         replica_id: ReplicaId,
         raft: Raft,
@@ -189,7 +189,7 @@ class Replica:
         """Answer a historical read without a lease, if this replica can (G15)."""
         if self.state is None or not isinstance(request, api.SnapshotGet | api.SnapshotScan):
             return None
-        return read_closed(Reader(self.state, self._clock, self._compile, self._room.pages), request)
+        return read_closed(ReplicaReader(self.state, self._clock, self._compile, self._room.pages), request)
 
     def step(self, message: AnyMessage) -> None:
         """Step a Raft message from a peer."""
@@ -212,7 +212,7 @@ class Replica:
             self.raft.unquiesce(now_us)
             self.out.append(RaftReady())
 
-    def _maybe_sleep(self) -> None:
+    def _maybe_quiesce(self) -> None:
         """Quiesce an idle range that is fully replicated: it stops its heartbeats, and then has no lease (L3)."""
         leaseholder = self.leaseholder
         if leaseholder is not None and len(self.raft.config.voters) > 1 and leaseholder.is_at_rest():
@@ -224,7 +224,7 @@ class Replica:
         """Time passed (monotonic)."""
         self.idle_ticks += 1
         if self.idle_ticks >= QUIESCE_TICKS and not self.raft.quiesced:
-            self._maybe_sleep()
+            self._maybe_quiesce()
         if self.raft.deadline_us <= now_us:
             self.raft.tick(now_us)
             if self.raft.has_ready():

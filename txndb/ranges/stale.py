@@ -9,11 +9,11 @@ from __future__ import annotations
 from txndb.errors import TxndbError
 from txndb.ids import Timestamp
 from txndb.ranges import api
-from txndb.ranges.reading import Reader
+from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.state import RangeState
 
 
-def read_closed(reader: Reader, request: api.SnapshotGet | api.SnapshotScan) -> api.Response | None:
+def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotScan) -> api.Response | None:
     """Return the response that the leaseholder would give, or None if only the leaseholder can give it."""
     if isinstance(request, api.SnapshotGet):
         start, end = min(request.keys), max(request.keys) + b"\0"

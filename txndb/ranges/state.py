@@ -30,7 +30,6 @@ from txndb.ranges import keys
 from txndb.ranges.api import ABORTED, COMMITTED, TxnMeta, Write
 from txndb.ranges.command import (
     AbortCommand,
-    BorderCommand,
     BoundCommand,
     ChecksumCommand,
     CloseCommand,
@@ -45,6 +44,7 @@ from txndb.ranges.command import (
     OutcomeGcCommand,
     PrepareCommand,
     ResolveCommand,
+    SetMergeableCommand,
     SplitCommand,
     ThawCommand,
     decode_command,
@@ -252,9 +252,9 @@ class RangeState:
         self.dead = DeadSpans()
         """The spans in which scans have found only deleted rows."""
         self.pages = PageCache()
-        self.weight_bytes = 0
+        self.measured_bytes = 0
         """The size of all pairs at the last measurement."""
-        self.unweighed_bytes = 0
+        self.unmeasured_bytes = 0
         """The bytes applied since then. It is negative while there is no need to measure again."""
         self.size_bytes = 0
         """The size shown to operators: the measured size plus everything applied since."""
@@ -277,7 +277,7 @@ class RangeState:
             FreezeCommand: self._on_freeze,
             ThawCommand: self._on_thaw,
             MergeCommand: self._on_merge,
-            BorderCommand: self._on_border,
+            SetMergeableCommand: self._on_mergeable,
             CloseCommand: self._on_close,
             ChecksumCommand: self._on_checksum,
         }
@@ -349,7 +349,7 @@ class RangeState:
         applied = Applied(index, self.applied_term, self.max_applied_ts)
         batch.put(keys.applied_key(self.range_id), _encode(applied))
         self.engine.write(batch)
-        self.unweighed_bytes += batch.bytes
+        self.unmeasured_bytes += batch.bytes
         self.size_bytes += batch.bytes
         self._fresh_outcomes.clear()
 
@@ -380,14 +380,12 @@ class RangeState:
     def _write_versions(self, batch: WriteBatch, writes: Sequence[Write], at: Timestamp) -> None:
         if writes:
             keys = [key for key, _ in writes]
-            self._forget_what_is_known(min(keys), max(keys), keys if len(keys) <= WRITTEN_APART_MAX else None)
+            self._invalidate_caches(min(keys), max(keys), keys if len(keys) <= WRITTEN_APART_MAX else None)
             mvcc.write_all(batch, writes, at)
         if at > self.max_applied_ts:
             self.max_applied_ts = at  # replicated, so that every later leader goes above it (T4)
 
-    def _forget_what_is_known(
-        self, lowest: bytes, highest: bytes, written: list[bytes] | None = None
-    ) -> None:
+    def _invalidate_caches(self, lowest: bytes, highest: bytes, written: list[bytes] | None = None) -> None:
         """Invalidate dead spans and cached pages for the `written` keys, or for all from `lowest` to `highest`."""
         # Rule C1 rejects such a command. A write outside the range would never be seen again.
         if lowest < self.descriptor.start or highest >= self.descriptor.end:
@@ -476,7 +474,7 @@ class RangeState:
             return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
         self._write_versions(batch, command.writes, command.at)
         if command.versions:
-            self._forget_what_is_known(command.lowest, command.highest)
+            self._invalidate_caches(command.lowest, command.highest)
             batch.add(command.versions, len(entry.data))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)
 
@@ -566,9 +564,9 @@ class RangeState:
             2 if command.loose else left.next_sequence,
             loose=command.loose,
             neighbour=left.neighbour,
-            swallowed_max=left.swallowed_max,
+            merged_id_max=left.merged_id_max,
         )
-        self.unweighed_bytes = max(self.unweighed_bytes, 0)
+        self.unmeasured_bytes = max(self.unmeasured_bytes, 0)
         neighbour = left.neighbour and right.range_id
         self.redescribe(batch, replace(left, end=command.cut, generation=generation, neighbour=neighbour))
         for attempt, prepared in list(self.prepares.items()):
@@ -618,7 +616,7 @@ class RangeState:
             del self.prepares[attempt]
             self._drop_bound(batch, attempt, prepared)
 
-    def _on_border(self, batch: WriteBatch, entry: Entry, command: BorderCommand) -> Effect:
+    def _on_mergeable(self, batch: WriteBatch, entry: Entry, command: SetMergeableCommand) -> Effect:
         self.redescribe(
             batch, replace(self.descriptor, loose=command.loose, generation=command.generation + 1)
         )
@@ -652,14 +650,14 @@ class RangeState:
             generation=max(left.generation, right.generation) + 1,
             next_sequence=max(left.next_sequence, right.next_sequence),
             neighbour=right.neighbour or FIRST_NEIGHBOUR,
-            swallowed_max=max(left.swallowed_max, right.swallowed_max, right.range_id),
+            merged_id_max=max(left.merged_id_max, right.merged_id_max, right.range_id),
         )
         self.redescribe(batch, merged)
         # What was cached for these keys before a split is out of date.
         self.dead.on_writes(right.start, right.end)
         self.pages.on_writes(right.start, right.end)
-        self.unweighed_bytes = 0
-        put_absence(batch, right.range_id, UninitializedMarker(other.replica_id, swallowed=True))
+        self.unmeasured_bytes = 0
+        put_marker(batch, right.range_id, UninitializedMarker(other.replica_id, swallowed=True))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, read_ts=other.freeze.read_ts)
 
     def _on_close(self, batch: WriteBatch, entry: Entry, command: CloseCommand) -> Effect:
@@ -769,26 +767,26 @@ def delete_records(batch: WriteBatch, descriptor: RangeDescriptor) -> None:
 
 def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
     """Delete whatever the engine holds of a range, including a partial snapshot."""
-    settings, absence = engine.get(keys.settings_key(range_id)), read_absence(engine, range_id)
+    settings, absence = engine.get(keys.settings_key(range_id)), read_marker(engine, range_id)
     if settings is not None:
         delete_records(batch, _decode_settings(settings).descriptor)
     if absence is not None and absence.partial is not None:
         delete_records(batch, absence.partial)
-        put_absence(batch, range_id, replace(absence, partial=None))
+        put_marker(batch, range_id, replace(absence, partial=None))
     for key in keys.state_keys(range_id):
         batch.delete(key)
 
 
-def put_absence(batch: WriteBatch, range_id: RangeId, absence: UninitializedMarker) -> None:
+def put_marker(batch: WriteBatch, range_id: RangeId, absence: UninitializedMarker) -> None:
     """Replace a replica's state keys with a marker that says that it is uninitialized."""
     for key in keys.state_keys(range_id):
         batch.delete(key)
-    batch.put(keys.absence_key(range_id), _encode(absence))
+    batch.put(keys.marker_key(range_id), _encode(absence))
 
 
-def read_absence(engine: Engine, range_id: RangeId) -> UninitializedMarker | None:
-    """Return the marker that `put_absence` wrote, if any."""
-    value = engine.get(keys.absence_key(range_id))
+def read_marker(engine: Engine, range_id: RangeId) -> UninitializedMarker | None:
+    """Return the marker that `put_marker` wrote, if any."""
+    value = engine.get(keys.marker_key(range_id))
     return None if value is None else msgspec.msgpack.decode(value, type=UninitializedMarker)
 
 

@@ -162,7 +162,7 @@ class Commit:
                 response = await self._sender.send(self._anchor, request, self._deadline_us, sending)
             except (UnavailableError, asyncio.CancelledError) as error:
                 self._cancelled = isinstance(error, asyncio.CancelledError)
-                return await self._ask_whatever_comes()
+                return await self._ask_uncancellable()
             if isinstance(response, api.Outcome):
                 if response.status == api.UNKNOWN_TOO_OLD and not sending.ambiguous:
                     raise self._txn.dead(api.OUTLIVED)  # apply refused it, and it was sent once (M6)
@@ -171,13 +171,13 @@ class Commit:
                 if one_phase and not sending.ambiguous:
                     return None  # certainly not proposed: 2PC of the same attempt (R5)
                 if one_phase:
-                    return await self._ask_whatever_comes()
+                    return await self._ask_uncancellable()
                 continue
             if isinstance(response, api.Wounded) and one_phase and not sending.ambiguous:
                 raise self._txn.dead(response.reason, response.key, response.winner)
             if isinstance(response, api.Refused) and not sending.ambiguous:
                 raise_refusal(response)  # certainly not proposed
-            outcome = await self._ask_whatever_comes()
+            outcome = await self._ask_uncancellable()
             if (
                 outcome.status == api.UNKNOWN_TOO_OLD
                 and isinstance(response, api.Wounded)
@@ -186,7 +186,7 @@ class Commit:
                 raise self._txn.dead(response.reason)  # it was refused, and the reason is permanent (M5, M6)
             return outcome
 
-    async def _ask_whatever_comes(self) -> api.Outcome:
+    async def _ask_uncancellable(self) -> api.Outcome:
         """Ask for the outcome, deferring cancellation, which must not report an abort now. Only the node's shutdown
         ends the wait (M7)."""
         caller = asyncio.current_task()

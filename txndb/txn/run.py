@@ -18,12 +18,12 @@ async def run(
     *,
     age: tuple[Timestamp, bytes] | None = None,
     attempts_max: int = 0,
-    worn_out: str = "",
+    exhausted_message: str = "",
 ) -> T:
     """Run `work` and return its result. It must commit as its last step, and whatever it leaves is rolled back.
 
     Each retry has the age of the first attempt (or the given `age`), so that it eventually wins (rule K3). After
-    `attempts_max` attempts (0: no limit), `RetryError` is raised, with `worn_out` if that is given. Every
+    `attempts_max` attempts (0: no limit), `RetryError` is raised, with `exhausted_message` if that is given. Every
     other error is raised at once, including `OutcomeUnknownError` and `UnavailableError`: only the caller knows whether
     the work may be done twice, or can wait.
     """
@@ -36,8 +36,8 @@ async def run(
         except RetryError:
             attempts += 1
             if attempts == attempts_max:
-                if worn_out:
-                    raise RetryError(worn_out) from None
+                if exhausted_message:
+                    raise RetryError(exhausted_message) from None
                 raise
         finally:
             await txn.rollback()  # otherwise it would hold its locks forever

@@ -166,7 +166,7 @@ def test_a_row_of_the_index_whose_outcome_nobody_told_is_written_again(
 
     with monkeypatch.context() as patched:
         patched.setattr("txndb.cluster.housekeeping.index.run", lose)
-        process.call_soon(node.upkeep.index.publish, grown)
+        process.call_soon(node.background_tasks.index.publish, grown)
         world.wait(0.2)
     world.wait(1.0)
     assert world.finish(process.spawn(node.snapshot().get([meta_key(grown.end)]))) == [

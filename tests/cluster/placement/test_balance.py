@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tests.cluster.placement.placeworld import ROWS, PlaceWorld
-from txndb.cluster.placement.allocator import View, choose_change, choose_leader
+from txndb.cluster.placement.allocator import NodeView, choose_change, choose_leader
 from txndb.cluster.policy import Zone
 from txndb.ranges import api
 from txndb.ranges.meter import Meter
@@ -61,7 +61,7 @@ def test_load_that_no_cut_halves(keys):
 @pytest.mark.parametrize("seed", range(10))
 def test_choices_come_to_an_end(seed):
     rng = Random(seed)
-    nodes = [View(n, (f"site={n % 3}",), live=True, takes=True) for n in range(1, rng.randint(4, 9))]
+    nodes = [NodeView(n, (f"site={n % 3}",), live=True, takes=True) for n in range(1, rng.randint(4, 9))]
     ranges = [
         (rng.sample(nodes, rng.randint(1, len(nodes))), rng.choice((0, 0, 10, 300, 2000))) for _ in range(20)
     ]
@@ -88,7 +88,7 @@ def test_choices_come_to_an_end(seed):
 
 
 def test_a_busy_node_sheds_a_lease_though_counts_are_even():
-    busy, idle = (View(n, live=True, takes=True, leases=2, load=load) for n, load in ((1, 2000), (2, 0)))
+    busy, idle = (NodeView(n, live=True, takes=True, leases=2, load=load) for n, load in ((1, 2000), (2, 0)))
     assert [choose_leader(busy, [idle], Zone(), load, balance=True) for load in (0, 1000, 2000)] == [
         None,
         idle,

@@ -61,9 +61,9 @@ def test_G11_the_range_with_the_fewest_live_voters_is_first():
     world.join(6)
     last = world.ranges()[-1]
     world.hosts[max(last.nodes()) - 1].kill()
-    mover = world.node(1).placement.mover
-    world.until(lambda: mover.queue, step_s=0.01)
-    assert next(iter(mover.changing)) == last.range_id
+    replicate_queue = world.node(1).placement.replicate_queue
+    world.until(lambda: replicate_queue.queue, step_s=0.01)
+    assert next(iter(replicate_queue.changing)) == last.range_id
 
 
 def test_ranges_sleep_while_a_node_is_away_and_catch_it_up_afterwards():

@@ -8,7 +8,7 @@ from tests.cluster.leaseworld import LeaseWorld
 from tests.cluster.placement.placeworld import PlaceWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy, Settings
-from txndb.cluster.wire.questions import Questions
+from txndb.cluster.wire.questions import MemberCalls
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
 from txndb.sim.options import SHORT_LOGS
 
@@ -107,7 +107,7 @@ def test_below_version_3_nobody_is_asked_how_far_a_stream_got(monkeypatch):
     async def ask(self, to, subject, *_):
         asked.append(subject)
 
-    monkeypatch.setattr(Questions, "ask", ask)
+    monkeypatch.setattr(MemberCalls, "ask", ask)
     world = LeaseWorld(started=2, speaks=2, policy=Policy(settings=Settings(snapshot_rate=RATE)))
     world.at(
         1, "CREATE TABLE t (v text)", "INSERT INTO t SELECT repeat('x', 300) FROM generate_series(1, 40)"

@@ -58,7 +58,7 @@ def held_by(replica: Replica) -> list[ReplicaId]:
 
 def fill_disk(world: StoreWorld) -> None:
     world.room.free = 0
-    world.loop.create_task(world.store.look_at_disk())
+    world.loop.create_task(world.store.check_disk())
     world.settle()
 
 
@@ -109,7 +109,7 @@ def test_P1_writes_are_taken_again_when_there_is_room() -> None:
     fill_disk(world)
     assert isinstance(one_phase(world, "A", b"b"), api.Refused)
     world.room.free = free
-    world.loop.create_task(world.store.look_at_disk())
+    world.loop.create_task(world.store.check_disk())
     world.settle()
     assert isinstance(one_phase(world, "B", b"c"), api.Outcome)
 

@@ -35,7 +35,7 @@ METHOD = "clock-reading"
 CALL_TIMEOUT_US = 800_000
 
 
-class Reading(msgspec.Struct, frozen=True, array_like=True):
+class ClockReading(msgspec.Struct, frozen=True, array_like=True):
     """A node's clock, read when the request arrived."""
 
     wall_us: int
@@ -50,7 +50,7 @@ class Reading(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Reading).decode
+_decode = msgspec.msgpack.Decoder(ClockReading).decode
 
 
 def answer(
@@ -63,17 +63,17 @@ def answer(
     cluster_id: bytes = b"",
 ) -> bytes:
     """Encode the current reading of this node's clock."""
-    return _encode(Reading(body.time.wall_us(), node, serves, has_room, list(refused), cluster_id))
+    return _encode(ClockReading(body.time.wall_us(), node, serves, has_room, list(refused), cluster_id))
 
 
-async def compare(body: Environment, address: str, span_us: int) -> tuple[Reading, bool] | None:
+async def compare(body: Environment, address: str, span_us: int) -> tuple[ClockReading, bool] | None:
     """Return the reading of the node at `address` and whether its clock can be within `span_us` of this one, or None if
     it does not answer. A mismatch is checked twice, because a clock may be set back during a call."""
     first = await _ask(body, address, span_us)
     return first if first is None or first[1] else await _ask(body, address, span_us) or first
 
 
-async def _ask(body: Environment, address: str, span_us: int) -> tuple[Reading, bool] | None:
+async def _ask(body: Environment, address: str, span_us: int) -> tuple[ClockReading, bool] | None:
     time = body.time
     asked_us = time.wall_us()
     try:

@@ -89,7 +89,7 @@ class BackgroundTasks:
     # -- time ----------------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
-        self._node.store.look_at_engine(TICK_S)
+        self._node.store.check_engine(TICK_S)
         store = self._node.store
         store.tick()
         self._node.calls.sweep()
@@ -109,7 +109,7 @@ class BackgroundTasks:
         late = now_us - self._asked_us > 2 * LIVENESS_S * 1e6
         self._asked_us = now_us
         self._placement.on_time()
-        if not self._placement.slumber.skips(self._node.store):
+        if not self._placement.scan_backoff.skips(self._node.store):
             self._look_at_leaders(now_us, late=late)
         self._node.sql.on_time()
 
@@ -253,7 +253,7 @@ class BackgroundTasks:
         self._node.spawn(self._node.store.compact(), "compact")
 
     def _look_at_disk(self) -> None:
-        self._node.spawn(self._node.store.look_at_disk(), "disk")
+        self._node.spawn(self._node.store.check_disk(), "disk")
 
     # -- draining ------------------------------------------------------------------------------------------
 
@@ -263,7 +263,7 @@ class BackgroundTasks:
         deadline_us = node.body.time.monotonic_us() + LEASES_HANDOVER_US
         while node.body.time.monotonic_us() < deadline_us:
             # Nodes that stop together would pass their leases to and fro.
-            unable = {one for one, report in self._placement.roster.reports.items() if not report.able}
+            unable = {one for one, report in self._placement.store_pool.reports.items() if not report.able}
             if not self._transfer_all((self._clock_watch.serving or node.live_peers).keys() - unable):
                 return
             await asyncio.sleep(TICK_S)

@@ -106,7 +106,7 @@ class Collector:
                 if threshold:
                     self._collected[replica.range_id] = (command.generation, threshold)
                 if threshold and replica.state is not None:
-                    replica.state.unweighed_bytes = max(replica.state.unweighed_bytes, 0)
+                    replica.state.unmeasured_bytes = max(replica.state.unmeasured_bytes, 0)
                 return
             await asyncio.sleep(PAUSE_S)
             command = msgspec.structs.replace(command, start=effect.resume)

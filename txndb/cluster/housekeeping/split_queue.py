@@ -46,7 +46,7 @@ class SplitQueue:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
-        self._slumber = ScanBackoff()
+        self._scan_backoff = ScanBackoff()
         self._zones = node.policy
         self._weighing = False
         self._newcomer: tuple[Replica, NodeId] | None = None
@@ -54,7 +54,7 @@ class SplitQueue:
 
     def turn(self) -> None:
         """Start the work that is due: measuring ranges, and adding one replica."""
-        if self._slumber.skips(self._node.store):
+        if self._scan_backoff.skips(self._node.store):
             return
         short: list[tuple[int, int, Replica]] = []
         due = False
@@ -62,7 +62,7 @@ class SplitQueue:
             state = replica.state
             if state is None:
                 continue
-            if state.unweighed_bytes >= 0:
+            if state.unmeasured_bytes >= 0:
                 due = due or self._may_split(replica)
             elif (
                 len(state.descriptor.replicas) < REPLICATION_FACTOR
@@ -93,7 +93,7 @@ class SplitQueue:
     def _add_replica(self, replica: Replica) -> bool:
         """Add a replica on a live node that has none of this range. Returns whether one was added."""
         node, state = self._node, replica.state
-        if state is None or state.weight_bytes > SNAPSHOT_BYTES_MAX // 2:
+        if state is None or state.measured_bytes > SNAPSHOT_BYTES_MAX // 2:
             return False
         held = state.descriptor.nodes()
         # A voter that cannot answer yet would keep its own admission from being committed.
@@ -120,16 +120,16 @@ class SplitQueue:
 
     def _next_due(self) -> Replica | None:
         leaders = self._node.store.leaders()
-        due = (r for r in leaders if r.state is not None and r.state.unweighed_bytes >= 0)
+        due = (r for r in leaders if r.state is not None and r.state.unmeasured_bytes >= 0)
         return next((replica for replica in due if self._may_split(replica)), None)
 
     def _may_split(self, replica: Replica) -> bool:
         """Return whether a range that has grown may be split now. Another node may lead the right half, which restarts
         the transactions that hold locks there, so the split waits for long-running ones to end."""
         leaseholder, state = replica.leaseholder, replica.state
-        if leaseholder is None or state is None or state.unweighed_bytes >= WAITING_BYTES_MAX:
+        if leaseholder is None or state is None or state.unmeasured_bytes >= WAITING_BYTES_MAX:
             return True
-        return not leaseholder.is_at_long_work()
+        return not leaseholder.has_long_transaction()
 
     def on_policy(self) -> None:
         """Measure again the ranges that may be too large for their zones now."""
@@ -138,7 +138,7 @@ class SplitQueue:
             if state is not None and self._zones.zone_at(
                 state.descriptor.start
             ).range_max_bytes > self._bytes_max(state):
-                state.unweighed_bytes = 0
+                state.unmeasured_bytes = 0
         self._zones = self._node.policy
 
     def _bytes_max(self, state: RangeState) -> int:
@@ -153,7 +153,7 @@ class SplitQueue:
             return
         # A single row with too many versions cannot be split, so it is not scanned again until it has doubled.
         rest = size if size > bytes_max else max(bytes_max - size, bytes_max // 8)
-        state.weight_bytes, state.size_bytes, state.unweighed_bytes = size, size, -rest
+        state.measured_bytes, state.size_bytes, state.unmeasured_bytes = size, size, -rest
 
     async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, bytes | None]:
         """Return a range's size, or enough of it to decide on a split, and the user key nearest to the middle. All
@@ -193,10 +193,10 @@ class SplitQueue:
                 return
             if not isinstance(response, api.Moved):
                 raise UnavailableError(f"the leaseholder answered {type(response).__name__} to a split")
-            if any(right_id <= one.swallowed_max for one in response.descriptors):
+            if any(right_id <= one.merged_id_max for one in response.descriptors):
                 right_id = await self._new_range_id()
 
     async def _new_range_id(self) -> RangeId:
         """Allocate a range id above all known ones: the counter may have lost commits in a recovery (G13)."""
-        known = (max(one.range_id, one.swallowed_max) for one in self._node.sender.cache.descriptors())
+        known = (max(one.range_id, one.merged_id_max) for one in self._node.sender.cache.descriptors())
         return RangeId(await take_number(self._node, NEXT_RANGE_KEY, max(known, default=1) + 1))

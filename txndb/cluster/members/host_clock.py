@@ -5,7 +5,7 @@ machine's clock as if it were the shared one. So a starting node exchanges host 
 Until it knows the result, its clock is not trusted: it takes part in Raft, but serves no requests and admits no nodes.
 
 - If a member is on another host, this node raises E for both, as for a joining node (`ClockBound.spread`). While that
-  is impossible, a node whose host has not changed continues as if it had not stopped (`_come_together`).
+  is impossible, a node whose host has not changed continues as if it had not stopped (`_regain_trust`).
 - If all members that answer are on this host, or no other node has a replica, this is their clock. A rebooted host has
   a new id, and so do all its nodes, so none depends on being admitted by another. A node whose host has not changed
   does not wait for an answer.
@@ -133,7 +133,7 @@ def on_reached(host: HostClockNode) -> None:
     """Check whether a member trusts another clock. Called when one connects or sends the member list."""
     if host.clock.placed and _moved_apart(host, _known_hosts(host)):
         host.clock.placed = False  # set before any message of that member is answered
-        host.spawn(_come_together(host), "whereabouts")
+        host.spawn(_regain_trust(host), "whereabouts")
 
 
 def _known_hosts(host: HostClockNode) -> dict[NodeId, str]:
@@ -158,7 +158,7 @@ def _moved_apart(host: HostClockNode, reached: dict[NodeId, str]) -> bool:
     return bool(away) and not host.identity.left_host and 2 * here <= len(host.membership.members)
 
 
-async def _come_together(host: HostClockNode) -> None:
+async def _regain_trust(host: HostClockNode) -> None:
     """Trust the clock again when E is raised, or when the members on other hosts do not serve or are outnumbered. A
     connected member that has not answered may be serving, but E is not raised for it, because a raise is permanent."""
     problem = ""

@@ -135,7 +135,7 @@ class Membership:
             ) from None
         if self._node.policy.stage(request.node) >= Stage.STOPPING:
             raise decommissioned(request.node)
-        self._node.version.must_speak(request.speaks)
+        self._node.version.must_support(request.speaks)
         clock_bound.must_be_placed()
         if request.id_only:
             return self._answer(await self._new_node_id(kv))
@@ -236,5 +236,5 @@ async def change_row(kv: KV, key: bytes, change: Change) -> None:
             txn.put(key, new)
             await txn.commit()
 
-    worn_out = f"a system row stayed contended for {JOIN_ATTEMPTS_MAX} attempts"
-    await run(kv, write, attempts_max=JOIN_ATTEMPTS_MAX, worn_out=worn_out)
+    exhausted_message = f"a system row stayed contended for {JOIN_ATTEMPTS_MAX} attempts"
+    await run(kv, write, attempts_max=JOIN_ATTEMPTS_MAX, exhausted_message=exhausted_message)

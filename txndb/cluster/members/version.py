@@ -168,7 +168,7 @@ class ClusterVersion:
         # The caller may be cancelled meanwhile.
         await asyncio.shield(self._node.spawn(remember(), "cluster version"))
 
-    def must_speak(self, spoken: int) -> None:
+    def must_support(self, spoken: int) -> None:
         """Raise `StoreError` if a binary is too old to be a member."""
         promised = self._node.identity.promised_version
         if spoken < promised:

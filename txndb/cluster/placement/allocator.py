@@ -25,7 +25,7 @@ LOAD_MIN: Final = 200
 """Requests a second by which two nodes must differ for a lease to move because of it."""
 
 
-class View(msgspec.Struct):
+class NodeView(msgspec.Struct):
     """A member, as placement sees it."""
 
     node: NodeId
@@ -51,7 +51,7 @@ class Reason(enum.IntEnum):
     BALANCE = 4
 
 
-class Change(NamedTuple):
+class ReplicaChange(NamedTuple):
     """Adds a voter, removes one, or replaces one with another."""
 
     reason: Reason
@@ -59,7 +59,7 @@ class Change(NamedTuple):
     remove: NodeId
 
 
-def faults(voters: Sequence[View], zone: Zone) -> tuple[int, ...]:
+def faults(voters: Sequence[NodeView], zone: Zone) -> tuple[int, ...]:
     """Score a set of voters. Lower is better."""
     unmet = sum(
         max(0, (count or len(voters)) - sum(meets(one.locality, demands) for one in voters))
@@ -81,53 +81,59 @@ def is_uneven(more: int, fewer: int) -> bool:
 
 
 def choose_change(
-    voters: Sequence[View], others: Sequence[View], zone: Zone, *, balance: bool
-) -> Change | None:
+    voters: Sequence[NodeView], others: Sequence[NodeView], zone: Zone, *, balance: bool
+) -> ReplicaChange | None:
     """The next step for a range with these voters; `others` are the nodes that might be added."""
     if not _has_quorum(voters):
         return None
     able = [one for one in others if one.takes and zone.admits(one.locality)]
     if len(voters) > zone.num_replicas:
         out = min(voters, key=lambda one: (one.live, faults(_without(voters, one), zone), -one.replicas))
-        return Change(Reason.ZONE, NOBODY, out.node)
+        return ReplicaChange(Reason.ZONE, NOBODY, out.node)
     if not able:
         return None
     if len(voters) < zone.num_replicas and not any(one.dead for one in voters):
         best = min(able, key=lambda one: (faults([*voters, one], zone), one.replicas))
-        return Change(Reason.REPAIR, best.node, NOBODY)
+        return ReplicaChange(Reason.REPAIR, best.node, NOBODY)
     return _choose_swap(voters, able, zone, balance)
 
 
-def _choose_swap(voters: Sequence[View], able: Sequence[View], zone: Zone, balance: bool) -> Change | None:
-    def after(swap: tuple[View, View]) -> tuple[tuple[int, ...], int]:
+def _choose_swap(
+    voters: Sequence[NodeView], able: Sequence[NodeView], zone: Zone, balance: bool
+) -> ReplicaChange | None:
+    def after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], int]:
         return faults([*_without(voters, swap[0]), swap[1]], zone), swap[1].replicas - swap[0].replicas
 
     out, new = min(((out, new) for out in voters for new in able), key=after)
     if out.dead or out.leaving:
-        return Change(Reason.REPAIR if out.dead else Reason.DECOMMISSION, new.node, out.node)
+        return ReplicaChange(Reason.REPAIR if out.dead else Reason.DECOMMISSION, new.node, out.node)
     if not all(one.live for one in voters):
         return None  # a silent node may be back in a moment (G10)
     before, then = faults(voters, zone), after((out, new))[0]
     if then < before:
-        return Change(Reason.ZONE, new.node, out.node)
+        return ReplicaChange(Reason.ZONE, new.node, out.node)
     if balance and then == before and is_uneven(out.replicas, new.replicas):
-        return Change(Reason.BALANCE, new.node, out.node)
+        return ReplicaChange(Reason.BALANCE, new.node, out.node)
     return None
 
 
-def change_towards(voters: Sequence[View], wanted: Sequence[View], leader: NodeId) -> Change | None:
+def change_towards(
+    voters: Sequence[NodeView], wanted: Sequence[NodeView], leader: NodeId
+) -> ReplicaChange | None:
     """Return the next step towards exactly these nodes. The leader moves last, as its successor must start over."""
     new = [one for one in wanted if one not in voters]
     out = sorted((one for one in voters if one not in wanted), key=lambda one: one.node == leader)
     if not new or not out or not all(one.takes for one in wanted):
         return None
-    return Change(Reason.MERGE, new[0].node, out[0].node)
+    return ReplicaChange(Reason.MERGE, new[0].node, out[0].node)
 
 
-def choose_leader(me: View, others: Sequence[View], zone: Zone, load: int, *, balance: bool) -> View | None:
+def choose_leader(
+    me: NodeView, others: Sequence[NodeView], zone: Zone, load: int, *, balance: bool
+) -> NodeView | None:
     """Choose the voter that should take over the lease of a range with this load, if any."""
 
-    def rank(one: View) -> int:
+    def rank(one: NodeView) -> int:
         preferred = (
             place for place, demands in enumerate(zone.lease_preferences) if meets(one.locality, demands)
         )
@@ -151,14 +157,14 @@ def _sheds(mine: int, theirs: int, load: int) -> bool:
     return difference > max(LOAD_MIN, mine * 3 // 5) and difference // 20 < load < difference * 2 // 3
 
 
-def _without(voters: Sequence[View], out: View) -> list[View]:
+def _without(voters: Sequence[NodeView], out: NodeView) -> list[NodeView]:
     return [one for one in voters if one is not out]
 
 
-def _has_quorum(voters: Sequence[View]) -> bool:
+def _has_quorum(voters: Sequence[NodeView]) -> bool:
     return majority_value([one.live for one in voters]) > 0
 
 
-def views_of(nodes: Sequence[NodeId], views: Mapping[NodeId, View]) -> list[View]:
+def views_of(nodes: Sequence[NodeId], views: Mapping[NodeId, NodeView]) -> list[NodeView]:
     """Return the views of these nodes, with an empty view for a node that is not known yet."""
-    return [views.get(node) or View(node) for node in nodes]
+    return [views.get(node) or NodeView(node) for node in nodes]

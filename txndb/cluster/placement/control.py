@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.cluster.follower_reads import NearbyReads
+from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.placement.keeper import must_be_upgraded
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.placement.tables import shape_of
@@ -24,7 +24,7 @@ from txndb.sql.session.cluster import RangeShape
 class Control:
     """Implements `ClusterControl` on one node."""
 
-    def __init__(self, node: NodeRole, placement: Placement, nearby: NearbyReads) -> None:
+    def __init__(self, node: NodeRole, placement: Placement, nearby: FollowerReads) -> None:
         self._node = node
         self._placement = placement
         self._nearby = nearby
@@ -71,7 +71,7 @@ class Control:
         )
 
     def _localities(self) -> list[tuple[str, ...]]:
-        return [view.locality for view in self._placement.roster.views().values() if not view.leaving]
+        return [view.locality for view in self._placement.store_pool.views().values() if not view.leaving]
 
     def _must_be_met(self, zone: Zone) -> None:
         """Reject a constraint that no node matches, so that a typo is not taken for a rule in force."""
@@ -81,16 +81,16 @@ class Control:
                 raise sql_error("22023", f'no node\'s locality matches "{",".join(demands)}"', hint=hint)
 
     async def alter_node(self, node: int, action: str) -> None:
-        departures = self._placement.departures
+        decommissioner = self._placement.decommissioner
         actions = {
-            "drain": departures.drain,
-            "decommission": departures.decommission,
-            "recommission": departures.recommission,
+            "drain": decommissioner.drain,
+            "decommission": decommissioner.decommission,
+            "recommission": decommissioner.recommission,
         }
         await actions[action](NodeId(node))
 
     async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
-        sender, views, found = self._node.sender, self._placement.roster.views(), []
+        sender, views, found = self._node.sender, self._placement.store_pool.views(), []
         while start < end:
             told = await sender.describe(start, sender.deadline_us(), measure=False)
             found.append(shape_of(told.descriptor, node_of(told.leaseholder), self._node.policy, views))
@@ -102,7 +102,7 @@ class Control:
         sender = self._node.sender
         for key in keys:
             deadline_us = sender.deadline_us()
-            while isinstance(await sender.send(key, api.SetBorder(key, True), deadline_us), api.Moved):
+            while isinstance(await sender.send(key, api.SetMergeable(key, True), deadline_us), api.Moved):
                 continue
 
     def follower_timestamp(self) -> Timestamp:

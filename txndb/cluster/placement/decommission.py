@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from txndb.cluster.placement.inventory import cover_all, ranges_of, take_stock
+from txndb.cluster.placement.inventory import collect_inventories, cover_all, ranges_of
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.store_pool import AWAY_US, StorePool
 from txndb.cluster.policy import Policy, Stage
@@ -29,10 +29,10 @@ STOPPING_US: Final = 60_000_000
 class Decommissioner:
     """Drains, decommissions and recommissions nodes."""
 
-    def __init__(self, node: NodeRole, keeper: PolicyKeeper, roster: StorePool) -> None:
+    def __init__(self, node: NodeRole, keeper: PolicyKeeper, store_pool: StorePool) -> None:
         self._node = node
         self._keeper = keeper
-        self._roster = roster
+        self._store_pool = store_pool
         self._stepping = False
         self._stopping_us: dict[NodeId, int] = {}
 
@@ -43,7 +43,7 @@ class Decommissioner:
 
         def change(policy: Policy) -> Policy:
             incarnation = self._member(policy, one).incarnation
-            if not any(view.takes for view in self._roster.views().values() if view.node != one):
+            if not any(view.takes for view in self._store_pool.views().values() if view.node != one):
                 raise sql_error("55000", f"node {one} cannot be drained: no other node can take its leases")
             return replace(policy, drained=policy.drained | {one: incarnation})
 
@@ -86,7 +86,9 @@ class Decommissioner:
     def _must_be_spared(self, policy: Policy, one: NodeId, dropped: set[int]) -> None:
         """Raise 55000 if some zone needs the node. Zones of `dropped` tables stay until GC, and do not count."""
         # Judge by silence, not by reports: the node that replaces it may have only just joined.
-        present = [v for v in self._roster.views().values() if self._roster.silent_us(v.node) < AWAY_US]
+        present = [
+            v for v in self._store_pool.views().values() if self._store_pool.silent_us(v.node) < AWAY_US
+        ]
         staying = [v for v in present if v.node != one and policy.stage(v.node) is Stage.ACTIVE]
         for table_id in (0, *sorted(policy.tables.keys() - dropped)):
             zone = policy.zone_of(table_id)
@@ -129,22 +131,22 @@ class Decommissioner:
         self._node.body.event(f"node {one} is {self._node.policy.stage(one).name.lower()}")
 
     async def _is_over(self, one: NodeId, stage: Stage) -> bool:
-        node, views = self._node, self._roster.views().values()
+        node, views = self._node, self._store_pool.views().values()
         if stage is Stage.STOPPING:
             now_us = node.body.time.monotonic_us()
             return (
-                not self._roster.is_live(one)
+                not self._store_pool.is_live(one)
                 or now_us - self._stopping_us.setdefault(one, now_us) > STOPPING_US
             )
         if stage is Stage.REFUSED:
             return all(self._knows(view.node) for view in views if not view.dead)
         if not all(self._knows(view.node) for view in views if view.live):
             return False  # it might be given another replica
-        ranges = ranges_of(await take_stock(node), [])
+        ranges = ranges_of(await collect_inventories(node), [])
         return cover_all(ranges) and all(
             node_of(held) != one for each in ranges for held in each.config.members
         )
 
     def _knows(self, member: NodeId) -> bool:
-        report = self._roster.reports.get(member)
+        report = self._store_pool.reports.get(member)
         return report is not None and report.policy_version >= self._node.policy.version

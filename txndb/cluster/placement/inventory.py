@@ -60,7 +60,7 @@ def held_of(replica: Replica) -> Held:
     return held
 
 
-async def take_stock(node: NodeRole) -> list[Inventory]:
+async def collect_inventories(node: NodeRole) -> list[Inventory]:
     """Return the inventories of the members that answer."""
     asked = [node.node, *(peer for peer in node.live_peers if peer not in node.store.absent)]
     answers = await gather([node.questions.ask(one, SUBJECT, True, Inventory) for one in sorted(asked)])

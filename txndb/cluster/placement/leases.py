@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from txndb.cluster.placement.allocator import View, choose_leader, views_of
+from txndb.cluster.placement.allocator import NodeView, choose_leader, views_of
 from txndb.cluster.role import NodeRole
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId
@@ -19,7 +19,7 @@ SHARE: Final = 20
 """One lease in this many moves for balance per round, since other nodes pick the same targets meanwhile."""
 
 
-def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, View]) -> None:
+def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, NodeView]) -> None:
     """Run one round of lease transfers. The coldest ranges go first, which disturbs the fewest clients."""
     me, policy, now_us = views[node.node], node.policy, node.body.time.monotonic_us()
     held = [(replica.leaseholder, replica) for replica in leaders if replica.leaseholder is not None]
@@ -36,7 +36,7 @@ def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, Vi
         heir = choose_leader(me, views_of(others, views), zone, load, balance=balance)
         if heir is None:
             content.add(kind)
-        elif (not me.takes or not holder.is_at_long_work()) and _hand_over(node, replica, heir.node):
+        elif (not me.takes or not holder.has_long_transaction()) and _hand_over(node, replica, heir.node):
             me.leases, heir.leases = me.leases - 1, heir.leases + 1
             me.load, heir.load = me.load - load, heir.load + load
             moved += 1

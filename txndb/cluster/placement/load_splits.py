@@ -55,7 +55,7 @@ class LoadSplitter:
         range_id = holder.state.range_id
         try:
             cut = border or await self._halving(holder)
-            if cut is not None and holder.serving and not holder.is_at_long_work():
+            if cut is not None and holder.serving and not holder.has_long_transaction():
                 await self._node.growth.split(cut, loose=True)
                 holder.meter.load //= 2
                 self._node.body.event(f"range {range_id} is split ({self.cutting[range_id]})")

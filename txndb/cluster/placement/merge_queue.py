@@ -57,10 +57,10 @@ class Neighbours(msgspec.Struct, frozen=True, array_like=True):
 class MergeQueue:
     """Merges the ranges that one node leads into their left neighbours."""
 
-    def __init__(self, node: NodeRole, mover: ReplicateQueue, roster: StorePool) -> None:
-        self._roster = roster
+    def __init__(self, node: NodeRole, replicate_queue: ReplicateQueue, store_pool: StorePool) -> None:
+        self._store_pool = store_pool
         self._node = node
-        self._mover = mover
+        self._replicate_queue = replicate_queue
         self.merging: set[RangeId] = set()
         self._tries: dict[RangeId, tuple[int, int]] = {}
         """For each range: the number of merge attempts, and the time of the last."""
@@ -69,7 +69,7 @@ class MergeQueue:
 
     def on_time(self, leaders: list[Replica]) -> None:
         """Called about once a second."""
-        inherited = self._roster.aligned_by_others()
+        inherited = self._store_pool.aligned_by_others()
         for replica in leaders:
             holder = replica.leaseholder
             if holder is None or not holder.state.descriptor.loose or replica.range_id in self.merging:
@@ -91,7 +91,8 @@ class MergeQueue:
             return False
         start = state.descriptor.start
         return (
-            state.weight_bytes < policy.zone_at(start).range_max_bytes // 2 and start not in policy.borders()
+            state.measured_bytes < policy.zone_at(start).range_max_bytes // 2
+            and start not in policy.borders()
         )
 
     async def _run(self, replica: Replica, holder: Leaseholder) -> None:
@@ -110,7 +111,7 @@ class MergeQueue:
             with suppress(UnavailableError):  # the next round continues
                 await self._thaw(replica, holder)
         finally:
-            self._mover.wishes.pop(range_id, None)
+            self._replicate_queue.wishes.pop(range_id, None)
             self.merging.discard(range_id)
 
     async def _merge(self, holder: Leaseholder) -> bool:
@@ -155,7 +156,7 @@ class MergeQueue:
         return all(hold.covers(one.start, one.end) == hold.covers(other.start, other.end) for hold in holds)
 
     async def _align(self, holder: Leaseholder, left: RangeDescriptor) -> bool:
-        self._mover.wishes[holder.state.range_id] = left.nodes()
+        self._replicate_queue.wishes[holder.state.range_id] = left.nodes()
         for _ in range(int(ALIGN_S / LOOK_S)):
             if not holder.serving or left.is_changing or left.may_merge(holder.state.descriptor):
                 break

@@ -32,16 +32,16 @@ class Placement:
         self._node = node
         self._on_policy = on_policy
         self.keeper = PolicyKeeper(node, self._spread_policy)
-        self.roster = StorePool(node, self.keeper)
-        self.mover = ReplicateQueue(node, self.roster)
-        self.cutter = LoadSplitter(node)
-        self.merger = MergeQueue(node, self.mover, self.roster)
-        self.departures = Decommissioner(node, self.keeper, self.roster)
-        self.strays = ReplicaGC(node)
+        self.store_pool = StorePool(node, self.keeper)
+        self.replicate_queue = ReplicateQueue(node, self.store_pool)
+        self.load_splitter = LoadSplitter(node)
+        self.merger = MergeQueue(node, self.replicate_queue, self.store_pool)
+        self.decommissioner = Decommissioner(node, self.keeper, self.store_pool)
+        self.replica_gc = ReplicaGC(node)
         self.sender = SnapshotSender(node)
-        self.receiver = SnapshotReceiver(node, self.strays)
+        self.receiver = SnapshotReceiver(node, self.replica_gc)
         self.consistency = Consistency(node)
-        self.slumber = ScanBackoff()
+        self.scan_backoff = ScanBackoff()
         self._news = True
         self._report_due = False
         node.questions.answer(SUBJECT, bool, self._inventory)
@@ -58,24 +58,24 @@ class Placement:
 
     def on_report(self, sender: NodeId, report: Report) -> None:
         """Record a member's report."""
-        self._news |= self.roster.on_report(sender, report)
+        self._news |= self.store_pool.on_report(sender, report)
 
     def _spread_policy(self) -> None:
         self._on_policy()
-        self.slumber.rouse()
+        self.scan_backoff.rouse()
         self._news = True
         for peer in self._node.live_peers:
             self._node.send(peer, PolicyNews(self.keeper.policy))
 
     def on_tick(self) -> None:
         """Called many times a second."""
-        if (self.mover.go_on() or self._news) and self._is_on():
+        if (self.replicate_queue.go_on() or self._news) and self._is_on():
             self._news = False
-            self.roster.count()
-            self.roster.report(list(self.mover.wishes))
-            self.mover.survey(list(self._node.store.leaders()))
+            self.store_pool.count()
+            self.store_pool.report(list(self.replicate_queue.wishes))
+            self.replicate_queue.survey(list(self._node.store.leaders()))
         elif self._report_due:
-            self.roster.report(list(self.mover.wishes))
+            self.store_pool.report(list(self.replicate_queue.wishes))
         self._report_due = False
 
     def on_time(self) -> None:
@@ -84,37 +84,37 @@ class Placement:
         if self._is_on():
             self._report_due = True
             self.keeper.on_time()
-            for silent in self.roster.on_time():
+            for silent in self.store_pool.on_time():
                 self.sender.on_peer_down(silent)
 
     def look_at(self, leaders: list[Replica]) -> None:
-        """Run the queues over the ranges led here. Called after `on_time`, unless `slumber` skips the round."""
+        """Run the queues over the ranges led here. Called after `on_time`, unless `scan_backoff` skips the round."""
         if not self._is_on():
             return
         self._news = True
-        self.strays.on_time()
-        self.cutter.on_time(leaders)
+        self.replica_gc.on_time()
+        self.load_splitter.on_time(leaders)
         self.merger.on_time(leaders)
         self.consistency.on_time(leaders)
-        if self._node.live_peers and self._node.node in self.roster.reports:
-            busy = self.merger.merging | self.mover.changing.keys()
-            views = self.roster.views()
+        if self._node.live_peers and self._node.node in self.store_pool.reports:
+            busy = self.merger.merging | self.replicate_queue.changing.keys()
+            views = self.store_pool.views()
             stays = views[self._node.node].takes
             spread_leases(
                 self._node, [one for one in leaders if not stays or one.range_id not in busy], views
             )
         if leaders and leaders[0].range_id == 1:
-            self.departures.on_time()
+            self.decommissioner.on_time()
 
     async def _inventory(self, _: bool) -> Inventory:
         held = [held_of(slot.replica) for slot in self._node.store.slots.values()]
         return Inventory(self._node.node, held, list(self._work()))
 
     def _work(self) -> Iterator[Work]:
-        for range_id, replica in self.mover.changing.items():
+        for range_id, replica in self.replicate_queue.changing.items():
             learning = [f"node {node_of(learner)} catches up" for learner in replica.raft.config.learners]
             yield Work("replicate", range_id, True, ", ".join(learning) or "the voters change")
-        for replica, change in self.mover.queue:
+        for replica, change in self.replicate_queue.queue:
             yield Work(
                 "replicate", replica.range_id, False, f"{describe(change)} ({change.reason.name.lower()})"
             )
@@ -123,7 +123,9 @@ class Placement:
         if (arrival := self.receiver.arrival) is not None:
             arrived = f"{arrival.incoming.size_bytes} bytes from node {node_of(arrival.head.message.sender)}"
             yield Work("snapshot", arrival.head.range_id, arrival.stream is not None, arrived)
-        yield from (Work("split", range_id, True, reason) for range_id, reason in self.cutter.cutting.items())
+        yield from (
+            Work("split", range_id, True, reason) for range_id, reason in self.load_splitter.cutting.items()
+        )
         yield from (Work("merge", range_id, True) for range_id in sorted(self.merger.merging))
         yield from (Work("consistency", range_id, True) for range_id in sorted(self.consistency.checking))
 
@@ -131,9 +133,9 @@ class Placement:
         """Figures for /metrics."""
         return {
             "txndb_members_dead": sum(
-                self.roster.is_dead(member.node) for member in self._node.all_members()
+                self.store_pool.is_dead(member.node) for member in self._node.all_members()
             ),
-            "txndb_replica_changes_total": self.mover.changed_count,
+            "txndb_replica_changes_total": self.replicate_queue.changed_count,
             "txndb_range_merges_total": self.merger.merged_count,
             "txndb_snapshot_sent_bytes_total": self.sender.sent_bytes,
             "txndb_snapshots_resumed_total": self.sender.resumed_count,

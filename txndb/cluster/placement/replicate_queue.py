@@ -11,7 +11,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from txndb.cluster.placement.allocator import Change, Reason, View, change_towards, choose_change, views_of
+from txndb.cluster.placement.allocator import (
+    NodeView,
+    Reason,
+    ReplicaChange,
+    change_towards,
+    choose_change,
+    views_of,
+)
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
@@ -38,11 +45,11 @@ skipped with exponential backoff: for up to about an hour, or until it is restar
 class ReplicateQueue:
     """Adds, removes and moves the replicas of the ranges that one node leads."""
 
-    def __init__(self, node: NodeRole, roster: StorePool) -> None:
+    def __init__(self, node: NodeRole, store_pool: StorePool) -> None:
         self._node = node
-        self._roster = roster
+        self._store_pool = store_pool
         self.changing: dict[RangeId, Replica] = {}
-        self.queue: list[tuple[Replica, Change]] = []
+        self.queue: list[tuple[Replica, ReplicaChange]] = []
         """The changes that were due at the last scan and had to wait, in order."""
         self.wishes: dict[RangeId, tuple[NodeId, ...]] = {}
         """The nodes on which some ranges must be placed, regardless of balance."""
@@ -53,12 +60,12 @@ class ReplicateQueue:
 
     def survey(self, leaders: list[Replica]) -> None:
         """Scan all ranges, and start the most urgent changes."""
-        views = self._roster.views()
+        views = self._store_pool.views()
         for process, (_, until_us) in self._failures.items():
             if until_us > self._node.body.time.monotonic_us() and process == self._process(process[0]):
                 views[process[0]].takes = False
-        alike: dict[tuple[tuple[NodeId, ...], Zone], Change | None] = {}
-        due: list[tuple[tuple[int, ...], Replica, Change]] = []
+        alike: dict[tuple[tuple[NodeId, ...], Zone], ReplicaChange | None] = {}
+        due: list[tuple[tuple[int, ...], Replica, ReplicaChange]] = []
         for replica in leaders:
             holder = replica.leaseholder
             if holder is None or replica.range_id in self.changing or not holder.may_change():
@@ -82,21 +89,23 @@ class ReplicateQueue:
             else:
                 self.queue.append((replica, change))
 
-    def _choose(self, here: RangeDescriptor, views: dict[NodeId, View], others: list[View]) -> Change | None:
+    def _choose(
+        self, here: RangeDescriptor, views: dict[NodeId, NodeView], others: list[NodeView]
+    ) -> ReplicaChange | None:
         policy = self._node.policy
         # Among equal voters the first is removed, and that should not be the leader.
         voters = sorted(views_of(here.nodes(), views), key=lambda one: one.node == self._node.node)
         return choose_change(voters, others, policy.zone_at(here.start), balance=policy.settings.rebalance)
 
     def _wished(
-        self, here: RangeDescriptor, views: dict[NodeId, View], chosen: Change | None
-    ) -> Change | None:
+        self, here: RangeDescriptor, views: dict[NodeId, NodeView], chosen: ReplicaChange | None
+    ) -> ReplicaChange | None:
         wish = self.wishes.get(here.range_id)
         if wish is None or (chosen is not None and chosen.reason <= Reason.DECOMMISSION):
             return chosen
         return change_towards(views_of(here.nodes(), views), views_of(wish, views), self._node.node)
 
-    def _may_begin(self, replica: Replica, change: Change, views: dict[NodeId, View]) -> bool:
+    def _may_begin(self, replica: Replica, change: ReplicaChange, views: dict[NodeId, NodeView]) -> bool:
         holder = replica.leaseholder
         if holder is None or not replica.raft.is_settled() or len(self.changing) >= CHANGES_MAX:
             return False
@@ -107,16 +116,16 @@ class ReplicateQueue:
             self.changing
             or left < SEQUENCES_SPARED
             or views[change.add].receiving
-            or holder.is_at_long_work()
+            or holder.has_long_transaction()
         ):
             return False
         rested = self._node.body.time.monotonic_us() - self._ended_us > BALANCE_EVERY_US
         # Balance would pull apart what a merge brings together.
         return change.reason is Reason.MERGE or (
-            rested and not self.wishes and not self._roster.aligned_by_others()
+            rested and not self.wishes and not self._store_pool.aligned_by_others()
         )
 
-    def _begin(self, replica: Replica, change: Change) -> None:
+    def _begin(self, replica: Replica, change: ReplicaChange) -> None:
         assert replica.state is not None
         here = replica.state.descriptor
         self.changing[here.range_id] = replica
@@ -142,9 +151,9 @@ class ReplicateQueue:
         return len(self.changing) < count
 
     def _promote(self, replica: Replica, here: RangeDescriptor, learner: ReplicaId) -> None:
-        views = self._roster.views()
+        views = self._store_pool.views()
         (view,) = views_of([node_of(learner)], views)
-        if not view.live and not view.dead and self._roster.silent_us(view.node) < LEARNER_PATIENCE_US:
+        if not view.live and not view.dead and self._store_pool.silent_us(view.node) < LEARNER_PATIENCE_US:
             return
         change = self._wished(here, views, self._choose(here, views, [view]))
         if change is None or change.add != view.node:
@@ -161,7 +170,7 @@ class ReplicateQueue:
         count = min(self._failures.get(process, (0, 0))[0] + 1, DOUBLINGS_MAX)
         self._failures[process] = count, self._node.body.time.monotonic_us() + (SHUNNED_US << count)
 
-    def _exchange(self, replica: Replica, change: Change, added: tuple[ReplicaId, ...]) -> None:
+    def _exchange(self, replica: Replica, change: ReplicaChange, added: tuple[ReplicaId, ...]) -> None:
         old = replica.raft.config.voters
         new = tuple(sorted([*added, *(voter for voter in old if node_of(voter) != change.remove)]))
         if self._propose(replica, Config(new, old)):
@@ -178,14 +187,14 @@ class ReplicateQueue:
         return replica.raft.config == config
 
 
-def _urgency(here: RangeDescriptor, change: Change, views: dict[NodeId, View]) -> tuple[int, ...]:
+def _urgency(here: RangeDescriptor, change: ReplicaChange, views: dict[NodeId, NodeView]) -> tuple[int, ...]:
     """Order by fewest live voters. But two replicas come before one, since the loss of either node stops the range."""
     live = sum(one.live for one in views_of(here.nodes(), views))
     gap = views[change.add].replicas - views[change.remove].replicas if change.reason is Reason.BALANCE else 0
     return change.reason, 0 if len(here.replicas) == 2 else live, gap, here.generation
 
 
-def describe(change: Change) -> str:
+def describe(change: ReplicaChange) -> str:
     """Describe a change for operators."""
     if change.add and change.remove:
         return f"a replica moves from node {change.remove} to node {change.add}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.cluster.placement.allocator import View
+from txndb.cluster.placement.allocator import NodeView
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.policy import Stage
 from txndb.cluster.role import NodeRole
@@ -133,14 +133,14 @@ class StorePool:
     def _misses(self, judge: NodeId, member: NodeId) -> bool:
         return judge == self._node.node or (self.is_live(judge) and member in self.reports[judge].silent)
 
-    def views(self) -> dict[NodeId, View]:
+    def views(self) -> dict[NodeId, NodeView]:
         """Return the views of all current and former members."""
         views = {member.node: self._view(member) for member in self._node.all_members()}
-        return views | {gone: View(gone, dead=True, leaving=True) for gone in self._keeper.refused()}
+        return views | {gone: NodeView(gone, dead=True, leaving=True) for gone in self._keeper.refused()}
 
-    def _view(self, member: Member) -> View:
+    def _view(self, member: Member) -> NodeView:
         policy, one = self._node.policy, member.node
-        view = View(
+        view = NodeView(
             one, tuple(filter(None, member.locality.split(","))), self.is_live(one), self.is_dead(one)
         )
         view.leaving = policy.stage(one) is not Stage.ACTIVE

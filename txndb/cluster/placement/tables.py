@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from txndb.cluster.placement.allocator import View, views_of
-from txndb.cluster.placement.inventory import Held, Inventory, ranges_of, take_stock
+from txndb.cluster.placement.allocator import NodeView, views_of
+from txndb.cluster.placement.inventory import Held, Inventory, collect_inventories, ranges_of
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.placement.values import ZONE_OPTIONS
 from txndb.cluster.policy import Policy, Stage
@@ -36,7 +36,7 @@ _COLUMNS: Final = {
 
 
 def shape_of(
-    one: RangeDescriptor, leader: NodeId, policy: Policy, views: Mapping[NodeId, View]
+    one: RangeDescriptor, leader: NodeId, policy: Policy, views: Mapping[NodeId, NodeView]
 ) -> RangeShape:
     """Describe a range's replicas. A replica counts as missing only if there is a node that could hold it."""
     voters = one.sure_nodes()
@@ -50,9 +50,9 @@ def shape_of(
 class InternalTables:
     """The tables of `txndb_internal`. Each scan asks all nodes, and leaves out those that do not answer."""
 
-    def __init__(self, node: NodeRole, roster: StorePool) -> None:
+    def __init__(self, node: NodeRole, store_pool: StorePool) -> None:
         self._node = node
-        self._roster = roster
+        self._store_pool = store_pool
 
     def tables(self) -> list[VirtualTable]:
         """Return the virtual tables to register."""
@@ -73,7 +73,7 @@ class InternalTables:
 
     async def _stock(self) -> tuple[list[Inventory], list[RangeDescriptor], dict[RangeId, Held]]:
         """Return the inventories, the ranges, and the latest leader of each range."""
-        stock = await take_stock(self._node)
+        stock = await collect_inventories(self._node)
         ranges = ranges_of(stock, self._node.sender.cache.descriptors())
         leaders = sorted((one for part in stock for one in part.held if one.leads), key=lambda one: one.term)
         present = {one.range_id for one in ranges}
@@ -85,7 +85,7 @@ class InternalTables:
         leases = Counter(node_of(one.replica) for one in leaders.values())
         members, policy = {member.node: member for member in self._node.all_members()}, self._node.policy
         rows: Rows = []
-        for one, view in sorted(self._roster.views().items()):
+        for one, view in sorted(self._store_pool.views().items()):
             member, stage = members.get(one), policy.stage(one)
             drained = (
                 member is not None and policy.drained.get(one) == member.incarnation and stage is Stage.ACTIVE
@@ -107,7 +107,7 @@ class InternalTables:
 
     async def _ranges(self, catalog: Catalog) -> Rows:
         _, ranges, leaders = await self._stock()
-        views, rows = self._roster.views(), Rows()
+        views, rows = self._store_pool.views(), Rows()
         for one in ranges:
             leader, shape = leaders.get(one.range_id), shape_of(one, NodeId(0), self._node.policy, views)
             what = (one.range_id, key_text(catalog, one.start), key_text(catalog, one.end), one.generation)
@@ -124,7 +124,7 @@ class InternalTables:
     async def _replicas(self, catalog: Catalog) -> Rows:
         stock, ranges, _ = await self._stock()
         held = {(one.range_id, one.replica): one for part in stock for one in part.held}
-        views, rows = self._roster.views(), Rows()
+        views, rows = self._store_pool.views(), Rows()
         for one in ranges:
             for member in one.config.members:
                 found, (view,) = held.get((one.range_id, member)), views_of([node_of(member)], views)
@@ -148,7 +148,7 @@ class InternalTables:
         return [(range_id, node_of(one.replica), one.term, one.load, one.asleep) for range_id, one in leaders]
 
     async def _queues(self, catalog: Catalog) -> Rows:
-        stock = await take_stock(self._node)
+        stock = await collect_inventories(self._node)
         return [
             (part.node, one.queue, one.range_id, one.running, one.detail)
             for part in stock
@@ -174,7 +174,7 @@ def _column(text: str) -> VirtualColumn:
     return VirtualColumn(name, lookup_type(type_name or "int8").oid)
 
 
-def _liveness(view: View) -> str:
+def _liveness(view: NodeView) -> str:
     return "dead" if view.dead else "live" if view.live else "silent"
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from txndb.cluster.policy import Demands
+from txndb.cluster.policy import LocalityConstraints
 from txndb.errors import TxndbError, sql_error
 from txndb.sql import types
 from txndb.sql.types.core import INTERVAL
@@ -71,7 +71,7 @@ def _read_switch(text: str) -> bool:
     return bool(("off", "on", "false", "true", "no", "yes", "0", "1").index(text.lower()) % 2)
 
 
-def _read_demands(text: str) -> Demands:
+def _read_demands(text: str) -> LocalityConstraints:
     found = tuple(part.strip().strip('"') for part in text.split(",")) if text.strip() else ()
     if not all(map(_DEMAND.fullmatch, found)):
         raise ValueError(text)
@@ -82,7 +82,7 @@ def _inside(text: str) -> str:
     return text[1:-1].strip() if text[:1] + text[-1:] == "[]" else text
 
 
-def _read_constraints(text: str) -> tuple[tuple[Demands, int], ...]:
+def _read_constraints(text: str) -> tuple[tuple[LocalityConstraints, int], ...]:
     if text[:1] + text[-1:] != "{}":
         demands = _read_demands(_inside(text))
         return ((demands, 0),) if demands else ()
@@ -94,13 +94,13 @@ def _read_constraints(text: str) -> tuple[tuple[Demands, int], ...]:
     )
 
 
-def _show_constraints(constraints: tuple[tuple[Demands, int], ...]) -> str:
+def _show_constraints(constraints: tuple[tuple[LocalityConstraints, int], ...]) -> str:
     if any(count for _, count in constraints):
         return json.dumps({",".join(demands): count for demands, count in constraints}, ensure_ascii=False)
     return _show_list(constraints[0][0] if constraints else ())
 
 
-def _read_preferences(text: str) -> tuple[Demands, ...]:
+def _read_preferences(text: str) -> tuple[LocalityConstraints, ...]:
     return tuple(filter(None, map(_read_demands, re.split(r"\]\s*,\s*\[", _inside(_inside(text))))))
 
 

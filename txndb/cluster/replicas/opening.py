@@ -7,7 +7,7 @@ from txndb.errors import CorruptionError
 from txndb.ids import RangeId
 from txndb.limits import LOG_RESERVE_BYTES, LOG_SEGMENT_BYTES
 from txndb.ranges import keys
-from txndb.ranges.state import delete_state, read_absence, read_applied
+from txndb.ranges.state import delete_state, read_applied, read_marker
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.storage.raftlog import AppliedState, DeleteData, Options, RaftLog, apply_actions, reconcile
 
@@ -37,7 +37,7 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
 
     Raises `CorruptionError` when they contradict each other.
     """
-    hollow = _settle_absences(engine, log)
+    hollow = _reconcile_markers(engine, log)
     applied: dict[int, AppliedState] = {}
     start, end = keys.range_ids_span()
     for key, value in engine.iterate(start, end):
@@ -58,13 +58,13 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
     apply_actions(log, actions)
 
 
-def _settle_absences(engine: Engine, log: RaftLog) -> set[int]:
+def _reconcile_markers(engine: Engine, log: RaftLog) -> set[int]:
     """Delete partial snapshots and the logs of ranges that were merged away. Returns the uninitialized ranges."""
     hollow: set[int] = set()
     known, batch = dict(log.replicas()), WriteBatch()
     for key, _ in engine.iterate(*keys.range_ids_span()):
         range_id = keys.decode_range_id(key)[0]
-        if key != keys.absence_key(range_id) or (absence := read_absence(engine, range_id)) is None:
+        if key != keys.marker_key(range_id) or (absence := read_marker(engine, range_id)) is None:
             continue
         delete_state(batch, engine, range_id)
         if known.get(range_id) != absence.replica_id and not absence.swallowed:

@@ -43,9 +43,9 @@ class Arrival:
 class SnapshotReceiver:
     """Receives the snapshots of one node."""
 
-    def __init__(self, node: HoldingNode, strays: ReplicaGC) -> None:
+    def __init__(self, node: HoldingNode, replica_gc: ReplicaGC) -> None:
         self._node = node
-        self._strays = strays
+        self._replica_gc = replica_gc
         self.arrival: Arrival | None = None
         node.questions.answer(POSITION, SnapshotHeader, self._position)
 
@@ -127,9 +127,9 @@ class SnapshotReceiver:
             state = other.replica.state
             if other is slot or state is None or not coming.overlaps(state.descriptor):
                 continue
-            keeper = self._strays.kept_for(state)
-            if not coming.has_swallowed(state.descriptor) or keeper not in (None, slot):
-                self._strays.suspect(state.range_id)
+            keeper = self._replica_gc.kept_for(state)
+            if not coming.has_merged(state.descriptor) or keeper not in (None, slot):
+                self._replica_gc.suspect(state.range_id)
             elif keeper is None or (slot.replica.raft.needs(arrival.head.message) and store.hollow(slot)):
                 if ending := store.destroy(other):
                     await asyncio.shield(ending)

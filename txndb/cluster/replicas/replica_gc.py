@@ -96,4 +96,4 @@ class ReplicaGC:
         )
         if answer.descriptor.range_id == known.range_id:
             return answer.descriptor.has_removed(slot.replica.replica_id)
-        return answer.descriptor.has_swallowed(known)
+        return answer.descriptor.has_merged(known)

@@ -8,7 +8,7 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.policy import Policy
 from txndb.cluster.replicas.store import Store
-from txndb.cluster.wire.questions import Questions
+from txndb.cluster.wire.questions import MemberCalls
 from txndb.storage.engine import Engine
 from txndb.txn.gateway import Gateway
 
@@ -19,7 +19,7 @@ class HoldingNode(Gateway, Protocol):
     body: Environment
     options: NodeOptions
     engine: Engine
-    questions: Questions
+    questions: MemberCalls
 
     @property
     def store(self) -> Store:

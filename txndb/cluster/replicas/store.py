@@ -72,7 +72,7 @@ from txndb.ranges.outputs import (
     SplitApplied,
     WakeIn,
 )
-from txndb.ranges.replica import Replica, Room, brings_data
+from txndb.ranges.replica import NodeResources, Replica, brings_data
 from txndb.ranges.state import (
     RAFT_INITIAL_INDEX,
     RAFT_INITIAL_TERM,
@@ -82,8 +82,8 @@ from txndb.ranges.state import (
     UninitializedMarker,
     delete_records,
     delete_state,
-    put_absence,
-    read_absence,
+    put_marker,
+    read_marker,
 )
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.storage.raftlog import RaftLog
@@ -218,8 +218,8 @@ class Store:
         self._ending: dict[RangeId, list[RangeDescriptor]] = {}
         """Replicas that are being destroyed, with the keys they still claim."""
         self._closed = False
-        self._room = Room()
-        """The state of the disk at the last `look_at_disk`."""
+        self._room = NodeResources()
+        """The state of the disk at the last `check_disk`."""
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
         self.stalled_s = 0.0
@@ -458,7 +458,7 @@ class Store:
     def _on_checksum(self, slot: Slot, output: ComputeChecksum) -> None:
         self._owner.on_checksum(slot.replica, output.effect)
 
-    def _on_born(self, slot: Slot, output: SplitApplied) -> None:
+    def _on_split_applied(self, slot: Slot, output: SplitApplied) -> None:
         """Start the right half of a split once the batch that created it is synced (P5)."""
         right, state = output.right, slot.replica.state
         self._births[right.range_id] = right
@@ -480,7 +480,7 @@ class Store:
         self._births.pop(right.range_id, None)
         if old is not None and old.replica.state is not None:
             raise InternalError(f"range {right.range_id} has state before its split")
-        if self._is_stillborn(right, old):
+        if self._is_obsolete_split(right, old):
             batch = WriteBatch()
             delete_state(batch, self.engine, right.range_id)
             self.write(batch)
@@ -498,7 +498,7 @@ class Store:
             self._owner.spawn(self._lead_first(slot), f"first leader of r{right.range_id}")
         self._owner.on_descriptor(right)
 
-    def _is_stillborn(self, right: RangeDescriptor, old: Slot | None) -> bool:
+    def _is_obsolete_split(self, right: RangeDescriptor, old: Slot | None) -> bool:
         """Return whether this store's replica of the right half has already moved past the split (P5)."""
         mine = right.replica_on(self.node) or 0
         if right.range_id in self._ending or self.log.tombstone_of(right.range_id) >= mine:
@@ -533,14 +533,14 @@ class Store:
         delete_state(batch, self.engine, replica.range_id)
         if partial is not None:
             delete_records(batch, partial)
-        put_absence(batch, replica.range_id, UninitializedMarker(replica.replica_id, partial, former=former))
+        put_marker(batch, replica.range_id, UninitializedMarker(replica.replica_id, partial, former=former))
         self.write(batch)
         slot.partial = partial
         replica.lose_state()
         self._carry_out(slot)
         return True
 
-    def _on_stranded(self, slot: Slot, output: NeedsSnapshot) -> None:
+    def _on_needs_snapshot(self, slot: Slot, output: NeedsSnapshot) -> None:
         self.hollow(slot)  # unless its snapshot is here already
 
     def destroy(self, slot: Slot) -> asyncio.Task[None] | None:
@@ -548,7 +548,7 @@ class Store:
         now."""
         return None if slot.gone or slot.is_replaced else self._end(slot, slot.claims())
 
-    def _on_swallowed(self, slot: Slot, output: MergeApplied) -> None:
+    def _on_merge_applied(self, slot: Slot, output: MergeApplied) -> None:
         right = self.slots.get(output.right.range_id)
         if right is not None:
             self._end(right, [])
@@ -570,7 +570,7 @@ class Store:
         await self.flush()
         batch = WriteBatch()
         delete_state(batch, self.engine, replica.range_id)
-        batch.delete(keys.absence_key(replica.range_id))
+        batch.delete(keys.marker_key(replica.range_id))
         self.write(batch)
         await self.sync()
         del self._ending[replica.range_id]
@@ -796,7 +796,7 @@ class Store:
             delete_records(batch, incoming.descriptor)
         for key, value in incoming.pairs:
             batch.put(key, value)
-        batch.delete(keys.absence_key(range_id))
+        batch.delete(keys.marker_key(range_id))
         batch.put(keys.settings_key(range_id), incoming.settings)
         batch.put(keys.applied_key(range_id), incoming.applied)
         batch.put(keys.replica_key(range_id), replica.replica_id.to_bytes(8, "big"))
@@ -852,7 +852,7 @@ class Store:
             return True
         return count >= 0 and log.longest_tail(LOG_TRUNCATE_BYTES_MIN) > log.first_index()
 
-    def look_at_engine(self, period_s: float) -> None:
+    def check_engine(self, period_s: float) -> None:
         """Stall writes while the engine is behind: followers take no data, and leaseholders park commits until the
         next check. Heartbeats and reads go on."""
         self.is_stalled = self.engine.is_behind()
@@ -864,7 +864,7 @@ class Store:
             if replica.leaseholder is not None:
                 replica.leaseholder.writes_from_us = max(replica.leaseholder.writes_from_us, until_us)
 
-    async def look_at_disk(self) -> None:
+    async def check_disk(self) -> None:
         """Check the free space. Proposals are refused before the reserve is used, and it is refilled later (P1)."""
         try:
             await self.body.log_io.run(self.log.refill_reserve)
@@ -919,7 +919,7 @@ class Store:
 
     def last_descriptor_of(self, range_id: RangeId) -> RangeDescriptor | None:
         """Like `descriptor_of`, but also for a replica that has become uninitialized."""
-        absence = read_absence(self.engine, range_id)
+        absence = read_marker(self.engine, range_id)
         return self.descriptor_of(range_id) if absence is None else absence.former
 
     def descriptors(self) -> list[RangeDescriptor]:
@@ -950,9 +950,9 @@ _CARRIED_OUT: Final[dict[type, Any]] = {
     RaftReady: Store._mark,
     Serves: Store._on_serving,
     Redescribed: Store._on_descriptor,
-    SplitApplied: Store._on_born,
+    SplitApplied: Store._on_split_applied,
     Collected: Store._on_collected,
-    MergeApplied: Store._on_swallowed,
-    NeedsSnapshot: Store._on_stranded,
+    MergeApplied: Store._on_merge_applied,
+    NeedsSnapshot: Store._on_needs_snapshot,
     ComputeChecksum: Store._on_checksum,
 }

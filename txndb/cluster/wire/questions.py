@@ -26,7 +26,7 @@ class _Addressed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AskingNode(Protocol):
-    """The part of a node that `Questions` uses."""
+    """The part of a node that `MemberCalls` uses."""
 
     body: Environment
     node: NodeId
@@ -40,7 +40,7 @@ class AskingNode(Protocol):
         """Every member, this one included."""
 
 
-class Questions:
+class MemberCalls:
     """Makes and answers the calls of one node."""
 
     def __init__(self, node: AskingNode) -> None:

@@ -55,11 +55,13 @@ def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to:
     _view(self, resumed, replica, to)
 
 
-def _remove_first(voters: Sequence[allocator.View], *rest: Any, balance: bool) -> allocator.Change | None:
+def _remove_first(
+    voters: Sequence[allocator.NodeView], *rest: Any, balance: bool
+) -> allocator.ReplicaChange | None:
     """G10: a dead voter goes before another is there."""
     for one in voters:
         if one.dead:
-            return allocator.Change(allocator.Reason.REPAIR, allocator.NOBODY, one.node)
+            return allocator.ReplicaChange(allocator.Reason.REPAIR, allocator.NOBODY, one.node)
     return allocator.choose_change(voters, *rest, balance=balance)
 
 

@@ -63,7 +63,7 @@ async def move(node: Node, rng: Random) -> None:
     """A range goes to other nodes."""
     leaders, members = list(node.store.leaders()), [member.node for member in node.all_members()]
     if leaders:
-        replica, wishes = rng.choice(leaders), node.placement.mover.wishes
+        replica, wishes = rng.choice(leaders), node.placement.replicate_queue.wishes
         wishes[replica.range_id] = tuple(
             rng.sample(members, min(len(members), len(replica.raft.config.voters)))
         )
@@ -78,7 +78,7 @@ async def merge(node: Node, rng: Random) -> None:
     fixed = [one.start for one in ranges if one.start and not one.loose]
     if fixed and rng.random() < 0.5:
         key = rng.choice(fixed)
-        await node.sender.send(key, api.SetBorder(key, True), node.sender.deadline_us())
+        await node.sender.send(key, api.SetMergeable(key, True), node.sender.deadline_us())
     elif len(ranges) < RANGES_MAX:
         rows = list(node.engine.iterate(*data_span(TABLES if rng.random() < 0.8 else META_END, KEY_MAX)))
         if rows:
@@ -87,12 +87,12 @@ async def merge(node: Node, rng: Random) -> None:
 
 async def decommission(node: Node, rng: Random) -> None:
     """A member is to leave, or to lead nothing, and may be called back."""
-    departures, member = node.placement.departures, rng.choice(node.all_members()).node
+    decommissioner, member = node.placement.decommissioner, rng.choice(node.all_members()).node
     leaves = rng.random() < 0.7
-    await (departures.decommission if leaves else departures.drain)(member)
+    await (decommissioner.decommission if leaves else decommissioner.drain)(member)
     if not leaves or rng.random() < 0.3:
         await asyncio.sleep(2 * rng.random())
-        await departures.recommission(member)
+        await decommissioner.recommission(member)
 
 
 async def zone(node: Node, rng: Random) -> None:

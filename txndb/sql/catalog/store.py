@@ -182,8 +182,8 @@ async def take_block(kv: KV, key: bytes, count: int, first: int) -> int:
         await txn.commit()
         return value
 
-    worn_out = "could not allocate from a counter: too much contention"
-    return await run(kv, add, attempts_max=BLOCK_ATTEMPTS_MAX, worn_out=worn_out)
+    exhausted_message = "could not allocate from a counter: too much contention"
+    return await run(kv, add, attempts_max=BLOCK_ATTEMPTS_MAX, exhausted_message=exhausted_message)
 
 
 async def allocate_ids(kv: KV, count: int) -> int:

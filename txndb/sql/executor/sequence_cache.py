@@ -218,8 +218,8 @@ class SequenceCache:
         return self._counter(sequence, *await txn.get([sequence_key(sequence.id)], lock))
 
     async def _run(self, work: Callable[[Txn], Awaitable[T]]) -> T:
-        worn_out = "could not allocate from a counter: too much contention"
-        return await run(self._kv, work, attempts_max=BLOCK_ATTEMPTS_MAX, worn_out=worn_out)
+        exhausted_message = "could not allocate from a counter: too much contention"
+        return await run(self._kv, work, attempts_max=BLOCK_ATTEMPTS_MAX, exhausted_message=exhausted_message)
 
     async def _store(self, txn: Txn, sequence: SequenceDesc, counter: Counter) -> None:
         txn.put(sequence_key(sequence.id), counter.encode(sequence, self._kv.version_in_use))
