@@ -77,7 +77,7 @@ def test_ranges_sleep_while_a_node_is_away_and_catch_it_up_afterwards():
 
 def test_ranges_that_are_rarely_looked_at_are_repaired_too(monkeypatch):
     monkeypatch.setattr("txndb.cluster.replicas.quiescence.RANGES_A_TURN", 1)
-    monkeypatch.setattr("txndb.cluster.housekeeping.background.Upkeep._collect", lambda self: None)
+    monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
     world = PlaceWorld(4, 6, rebalance=False)
     world.until(lambda: not any(node.store.awake for node in world.running()))
     world.pause(1)
