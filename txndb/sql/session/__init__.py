@@ -1,1 +1,1 @@
-"""Sessions: what a connection keeps from one statement to the next. `session.py` says which parts there are."""
+"""Sessions: the state that a connection holds between statements. `session.py` lists the parts."""

@@ -1,4 +1,4 @@
-"""What a session gives its caller: results, column descriptions, notices, COPY under way."""
+"""What a session returns to its caller: results, column descriptions, notices and running COPY operations."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class ColumnInfo(msgspec.Struct, frozen=True):
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """A message beside the result."""
+    """A message that is sent to the client in addition to the result."""
 
     severity: str
     sqlstate: str
@@ -36,10 +36,10 @@ class Notice(msgspec.Struct, frozen=True):
 
 
 class CopyIn(Protocol):
-    """COPY FROM STDIN under way: data in chunks of any size, then `finish` or `abort`."""
+    """A running COPY FROM STDIN. It takes chunks of any size, followed by `finish` or `abort`."""
 
     then: Callable[[], Awaitable[None]] | None
-    """What its end does last: commit the transaction that it is the last statement of."""
+    """A final step that commits the transaction if this is its last statement."""
 
     binary: bool
     """Whether the data is in the binary format."""
@@ -49,24 +49,24 @@ class CopyIn(Protocol):
         """Number of columns of a line."""
 
     def bound(self) -> tuple[float, TxndbError] | None:
-        """How many seconds the next data may take to come, and the error to end with; None: no bound."""
+        """Return the timeout in seconds for the next chunk and the error to raise, or None if there is no limit."""
 
     async def write(self, chunk: bytes) -> None:
         """Take a chunk."""
 
     async def finish(self) -> str:
-        """The end of the data; the command tag."""
+        """End the data and return the command tag."""
 
     async def abort(self, message: str) -> None:
-        """The client gave up: raises 57014 with its message."""
+        """Raise 57014 with the message of a client that gave up."""
 
 
 class CopyOut(Protocol):
-    """COPY TO STDOUT under way."""
+    """A running COPY TO STDOUT."""
 
     tag: str
     then: Callable[[], Awaitable[None]] | None
-    """As that of `CopyIn`."""
+    """See `CopyIn.then`."""
 
     binary: bool
     """Whether the data is in the binary format."""
@@ -76,28 +76,28 @@ class CopyOut(Protocol):
         """Number of columns of a line."""
 
     def __aiter__(self) -> AsyncIterator[list[bytes]]:
-        """Batches of lines, one for each row (in CSV with the breaks it quotes); `tag` is right after the last."""
+        """Yield batches of lines, one per row (CSV may quote line breaks). `tag` is valid after the last batch."""
 
 
 class RowStream(Protocol):
-    """The rows of a long answer after the first ones."""
+    """The remaining rows of a streamed result."""
 
     tag: str
     then: Callable[[], Awaitable[None]] | None
-    """As that of `CopyIn`."""
+    """See `CopyIn.then`."""
 
     def __aiter__(self) -> AsyncIterator[list[tuple[Any, ...]]]:
-        """Batches of rows; `tag` is right after the last."""
+        """Yield batches of rows. `tag` is valid after the last batch."""
 
     async def close(self) -> None:
-        """Nothing more is asked of it."""
+        """Stop reading and release the stream."""
 
     def own_block(self) -> None:
-        """Its snapshot ends with it."""
+        """Take ownership of the snapshot, so that it ends with the stream."""
 
 
 class Result(msgspec.Struct):
-    """The outcome of one statement; values are internal ones."""
+    """The outcome of one statement, with values in their internal representation."""
 
     tag: str
     columns: tuple[ColumnInfo, ...] | None = None
@@ -105,13 +105,13 @@ class Result(msgspec.Struct):
     suspended: bool = False
     copy: CopyIn | CopyOut | None = None
     rest: RowStream | None = None
-    """More rows, for a caller that takes them in pieces; the tag is then the rest's."""
+    """Further rows, for a caller that accepts streamed results. The stream then supplies the tag."""
     binary: bool = False
-    """The rows are a BINARY cursor's."""
+    """Whether the rows come from a BINARY cursor."""
 
 
 def column_infos(output: tuple[OutputColumn, ...] | None) -> tuple[ColumnInfo, ...] | None:
-    """A plan's output as the client sees it."""
+    """Describe a plan's output columns for the client."""
     if output is None:
         return None
     return tuple(
@@ -120,5 +120,5 @@ def column_infos(output: tuple[OutputColumn, ...] | None) -> tuple[ColumnInfo, .
 
 
 def text_columns(*names: str) -> tuple[ColumnInfo, ...]:
-    """Columns of texts, for statements that are not planned."""
+    """Describe text columns, for utility statements."""
     return tuple(ColumnInfo(name, TEXT_OID) for name in names)

@@ -1,4 +1,4 @@
-"""The log's line for a change of rights or of the schema, or for a statement that only superusers may run."""
+"""Audit log lines for changes of privileges or the schema, and for superuser-only statements."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from txndb.sql.session.redaction import for_log
 
 
 def audit_line(context: SessionContext, text: str) -> str:
-    """Names are quoted as in JSON: none can end the line, or pass for another field."""
+    """Format an audit line. Names are quoted as in JSON, so that they cannot end the line or forge a field."""
     user, role, database = map(
         json.dumps, (context.identity.login.name, context.info.user, context.info.database)
     )

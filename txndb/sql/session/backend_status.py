@@ -1,4 +1,4 @@
-"""One session as the others see it (`others.RegisteredSession`)."""
+"""The status of a session as other sessions see it (`registry.RegisteredSession`)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ QUERY_CHARS: Final = 1023
 
 
 class BackendStatus:
-    """From a session's beginning to its end."""
+    """A session's entry in the registry, which exists for the session's lifetime."""
 
     def __init__(self, transactions: Transactions, guard: Guard) -> None:
         self._transactions = transactions
@@ -26,19 +26,19 @@ class BackendStatus:
         self._context = transactions.context
         self._opened_us = self._context.services.wall_us()
         self.query = ""
-        """The last one."""
+        """The text of the latest query."""
         self.client: tuple[str, int] | None = None
         self.on_end: Callable[[], None] | None = None
-        """Tells its connection that another session has ended it."""
+        """Called to notify the connection that another session has terminated this one."""
 
     @property
     def process_id(self) -> int:
-        """Its number."""
+        """The backend process id."""
         return self._context.info.backend_pid
 
     @property
     def role_id(self) -> int:
-        """Who logged in."""
+        """The id of the login role."""
         return self._context.identity.login.id
 
     def _block(self) -> Block | None:
@@ -46,7 +46,7 @@ class BackendStatus:
         return block if block is not None and (block.lease or block is self._transactions.current) else None
 
     def state(self) -> SessionState:
-        """What it does."""
+        """Report the session's current activity."""
         info, guard, block = self._context.info, self._guard, self._block()
         state = "idle" if block is None else "idle in transaction" + " (aborted)" * block.failed
         made = SessionState(
@@ -76,17 +76,17 @@ class BackendStatus:
         return made
 
     def patient_request(self) -> tuple[bytes, int] | None:
-        """The request for locks that it waits for under READ COMMITTED."""
+        """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
         block = self._block()
         txn = block.txn if block is not None else None
         return (txn.attempt, txn.asking) if txn is not None and txn.patient and txn.asking else None
 
     def interrupt(self, error: TxndbError) -> None:
-        """End its statement."""
+        """End the running statement with `error`."""
         self._guard.interrupt(error)
 
     def signal(self, *, terminate: bool) -> None:
-        """Cancel its statement, or end it; a commit that was sent learns its outcome first (rule M7)."""
+        """Cancel the statement or terminate the session. A commit in flight first learns its outcome (rule M7)."""
         if not terminate:
             self._guard.cancel()
             return

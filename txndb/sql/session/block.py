@@ -1,4 +1,4 @@
-"""A session's transaction: what it reads through, its catalogue, its savepoints."""
+"""A session's transaction: its read view, catalog and savepoints."""
 
 from __future__ import annotations
 
@@ -30,26 +30,26 @@ from txndb.txn.api import LockMark, ReadView, Snapshot, Txn
 from txndb.versions import Since
 
 WEAK_LEVELS = ("read committed", "read uncommitted")
-"""The others are served as strict serializability."""
+"""The weak isolation levels. All other levels run with strict serializability."""
 TELLS_NOTHING = (RetryError, QueryCanceledError, UnavailableError)
-"""Errors that say nothing of what was read: there is nothing to check before they are given."""
+"""Errors that reveal nothing about the data read, so they can be reported without validation."""
 
 
 class EndsWithTransaction(Protocol):
-    """What a transaction holds beside its data."""
+    """The advisory locks that a transaction holds until it ends."""
 
     def mark(self) -> int:
-        """A mark among its locks, for a savepoint."""
+        """Return a savepoint mark for the locks."""
 
     def rollback_to(self, mark: int) -> Awaitable[Any] | None:
         """Release the locks taken since the mark. Returns what to await until other sessions can have them."""
 
     def end_transaction(self) -> Awaitable[Any] | None:
-        """Release all of its locks, with the same result."""
+        """Release all of the transaction's locks. The result is as for `rollback_to`."""
 
 
 class SavepointMark:
-    """One SAVEPOINT: the write buffer's mark and what else it takes back."""
+    """One SAVEPOINT: the write buffer's mark and the other state that a rollback restores."""
 
     __slots__ = (
         "advisory",
@@ -92,9 +92,9 @@ class Block:
     """One open transaction, explicit or implicit. Read-only ones have a snapshot, others a `Txn`.
 
     Invariants:
-    1. All statements use the catalogue of one lease, own DDL excepted (rule K6). A newer one may take its place when
-       all that was used is the same in both (rule D9).
-    2. Once `dead` (a lock was lost) nothing but ROLLBACK is answered without 40001 or 25P02 (rule K7).
+    1. All statements use the catalog of one lease, apart from the transaction's own DDL (rule K6). A newer lease may
+       replace it if every object used so far is the same in both (rule D9).
+    2. Once the block is `dead` (a lock was lost), every statement but ROLLBACK fails with 40001 or 25P02 (rule K7).
     """
 
     __slots__ = (
@@ -142,44 +142,44 @@ class Block:
         self.services = services
         self.explicit = explicit
         self.isolation = ""
-        """The level that was asked for; "": nothing was."""
+        """The requested isolation level, or "" if none was requested."""
         self.reads_committed = False
         """Whether each statement has a snapshot of its own."""
         self.failed = False
         self.dead = False
         self.writes_refused = False
-        """It was made read-only when it had a `txn` already: what was written before is committed."""
+        """Whether the block became read-only when it already had a `txn`. Earlier writes are still committed."""
         self.lease: CatalogLease | None = None
         self.catalog: Catalog | None = None
         self.base: Catalog | None = None
-        """The lease's catalogue that `catalog` is, or is with own DDL."""
+        """The leased catalog. `catalog` is this plus the transaction's own DDL."""
         self.must_be_newest = False
-        """An attempt before it found something outdated only while it ran."""
+        """Whether the newest catalog is required, because an earlier attempt found its catalog outdated mid-run."""
         self.own_ddl = False
         self.audited: tuple[str, ...] = ()
-        """For the log, once it has committed."""
+        """Audit lines to log after the commit."""
         self.plans: dict[Any, Any] = {}
-        """Plans made under own DDL."""
+        """Plans made after the transaction's own DDL."""
         self.savepoints: list[SavepointMark] = []
         self.garbage: list[tuple[int, int]] = []
-        """Indexes whose data own DDL left without a descriptor."""
+        """Indexes whose data the transaction's DDL left without a descriptor."""
         self.deferred = Deferred()
-        """Constraints that are tested before it commits."""
+        """Deferred constraints, which are checked before the commit."""
         self.start_settings = dict(settings) if settings is not None else {}
         self.txn: Txn | None = None
         self.snapshot: Snapshot | None = None
         self.wishes: PendingNotifies | None = None
-        """What it asked for by LISTEN and NOTIFY."""
+        """Pending LISTEN, UNLISTEN and NOTIFY actions."""
         self.locks: EndsWithTransaction | None = None
-        """Advisory locks that it has taken until its end."""
+        """Transaction-level advisory locks."""
         self.releasing: Awaitable[Any] | None = None
         self.tenure: SessionLease | None = None
-        """Within which its session holds advisory locks."""
+        """The lease under which the session holds advisory locks."""
         self.uses_sequences = False
         """Whether it has called nextval() or setval(). Their counters are not read at its snapshot."""
         self.time_us = 0
         self.seen_s = 0.0
-        """When a timeout of the transaction first asked for its age, by the loop's clock."""
+        """The loop time at which the transaction timeout first checked this transaction's age."""
         self.lock_wait_us = 0
         if read_only:
             self.snapshot = services.kv.snapshot(at)
@@ -189,31 +189,31 @@ class Block:
             self.view = self.txn
 
     def limit_waits(self, lock_wait_us: int) -> None:
-        """A wait for a lock is over after this long; 0: the node's own bound."""
+        """Set the lock timeout. Zero selects the node's limit."""
         self.lock_wait_us = lock_wait_us
         if self.txn is not None:
             self.txn.lock_wait_us = lock_wait_us or self.services.kv.limits.lock_wait_us
 
     @property
     def is_sealed(self) -> bool:
-        """Whether what decides its commit was sent (rule M7), or only advisory locks are left to release."""
+        """Whether the deciding commit request was sent (rule M7), or only advisory locks are left to release."""
         return (self.txn is not None and self.txn.sealed) or (
             self.releasing is not None and self.locks is None
         )
 
     @property
     def read_only(self) -> bool:
-        """Whether it cannot write."""
+        """Whether the transaction cannot write."""
         return self.txn is None or self.writes_refused
 
     @property
     def started(self) -> bool:
-        """Whether anything was bound in it. Whatever reads or writes, by whichever way it comes, begins with the
-        catalogue, so that nothing has to remember to say that it ran."""
+        """Whether any statement was bound in the transaction. Every read or write gets the catalog first, so no code
+        path has to set a flag."""
         return self.catalog is not None
 
     def set_isolation(self, level: str) -> None:
-        """Take the level that was asked for, 25001 where PostgreSQL refuses another one."""
+        """Set the isolation level. Raise 25001 where PostgreSQL refuses the change."""
         if level == self.isolation:
             return
         if self.started:
@@ -228,22 +228,22 @@ class Block:
             self.txn.patient = self.reads_committed
 
     def set_read_only(self, read_only: bool) -> None:
-        """READ ONLY or READ WRITE when something ran, or there are savepoints; 25001 for what PostgreSQL refuses."""
+        """Set READ ONLY or READ WRITE after a query or a savepoint. Raise 25001 where PostgreSQL refuses it."""
         if read_only:
-            self.writes_refused = True  # which it allows at any time
+            self.writes_refused = True  # PostgreSQL allows this at any time
         elif self.read_only and self.savepoints:
             raise sql_error("25001", "cannot set transaction read-write mode inside a read-only transaction")
         elif self.read_only:
             raise sql_error("25001", "transaction read-write mode must be set before any query")
 
     def write_txn(self, what: str) -> Txn:
-        """The transaction to write through; 25006 if it is read-only."""
+        """Return the transaction to write through, or raise 25006 if it is read-only."""
         if self.txn is None or self.writes_refused:
             raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
         return self.txn
 
     async def current_catalog(self, *, past: bool = False) -> Catalog:
-        """The catalogue to bind against: the lease's, or the private one after own DDL."""
+        """Return the catalog to bind against: the leased one, or a private one after the transaction's own DDL."""
         if self.catalog is None:
             leases = self.services.leases
             age = self.txn.age if self.txn is not None else None
@@ -263,11 +263,11 @@ class Block:
         return self.catalog
 
     def bound(self) -> Catalog | None:
-        """The same at once, where nothing has to be waited for or carried over."""
+        """Return the current catalog if that needs neither a wait nor a rebase, and otherwise None."""
         return self.catalog if self.lease is not None and self.lease.catalog is self.base else None
 
     async def catalog_for(self, *uses: LookupKey) -> Catalog:
-        """The same, to look these up; what is looked up besides is noted."""
+        """Return a catalog that is current for `uses`. Further look-ups in it are added to the read set."""
         while True:
             catalog = await self.current_catalog()
             try:
@@ -278,7 +278,7 @@ class Block:
                 return catalog.tracking(self.lease.noted) if self.lease is not None else catalog
 
     async def tracking_catalog(self) -> Catalog:
-        """The same for statements that may look up anything: the newest there is, and what they look up is noted."""
+        """Return the newest catalog and track its look-ups, for statements that may look up anything."""
         catalog = await self.current_catalog()
         if self.lease is None:
             return catalog
@@ -288,15 +288,15 @@ class Block:
         return catalog.tracking(self.lease.noted)
 
     async def renew(self) -> None:
-        """Go on under a newer lease. Raises `RetryError` if something that was used is not the same there (D9)."""
+        """Switch to a newer lease. Raise `RetryError` if an object that was used has changed (D9)."""
         lease = self.lease
         assert lease is not None
         leases = self.services.leases
         if lease.catalog is not self.base:
-            found = lease  # it was carried over already
+            found = lease  # the lease was already carried over
         elif self.snapshot is not None and self.snapshot.timestamp is not None:
             self.check_lease()
-            found = await leases.acquire_at(self.view)  # it has its time, and the catalogue of then (S2)
+            found = await leases.acquire_at(self.view)  # a fixed timestamp needs the catalog as of then (S2)
             found.noted, found.planned = lease.noted, lease.planned
         else:
             found = await self._unlocked(leases.renew(lease))
@@ -305,7 +305,7 @@ class Block:
             self._rebase(found.catalog)
 
     def _rebase(self, catalog: Catalog) -> None:
-        """Own DDL is the same change of a newer catalogue: whatever it looked at is unchanged there."""
+        """Reapply the transaction's DDL to a newer catalog, in which everything that the DDL read is unchanged."""
         before, self.base = self.base, catalog
         assert before is not None and self.catalog is not None
         for mark in self.savepoints:
@@ -315,7 +315,7 @@ class Block:
         self.plans.clear()
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
-        """Whether what uses these may run as it was planned; then they are used from here on (D9)."""
+        """Return whether a plan with this read set is still valid, and if so add the set to the lease (D9)."""
         lease = self.lease
         if lease is not None and (uses not in lease.planned or lease.catalog is not self.base):
             if lease.catalog is not self.base or not lease.may_use(uses):
@@ -324,13 +324,13 @@ class Block:
         return True
 
     def use(self, uses: frozenset[LookupKey]) -> None:
-        """A plan that uses these is about to run, or could not be made. Raises `CatalogOutdatedError` if it has to be
-        made anew first: after `renew`."""
+        """Record the read set of a plan that is about to run, or that failed to bind. Raise `CatalogOutdatedError` if
+        the caller must `renew` and plan again."""
         if not self.may_use(uses):
             raise CatalogOutdatedError("the catalogue changed before the statement ran")
 
     async def _unlocked(self, waiting: Awaitable[CatalogLease]) -> CatalogLease:
-        """A lease, waiting for the end of DDL that commits: a wait for a lock like any other."""
+        """Wait for a lease while DDL commits. The lock timeout applies, as for any other lock wait."""
         try:
             async with asyncio.timeout(self.lock_wait_us / 1e6 if self.lock_wait_us else None):
                 return await waiting
@@ -338,7 +338,7 @@ class Block:
             raise LockTimeoutError(detail="It waited for the catalogue, which is being changed.") from None
 
     def check_lease(self) -> None:
-        """Before anything read is shown: a snapshot's timestamp must lie within its lease (rules D1, S2)."""
+        """Check, before returning any data, that a snapshot's timestamp lies within its lease (rules D1, S2)."""
         if self.lease is None:
             return
         if (
@@ -357,9 +357,9 @@ class Block:
         self.lease.note_use(at)
 
     def check_not_ended(self) -> None:
-        """Raise `RetryError` if no timestamp that the lease allows is left: it cannot commit, and what it read may be
-        of a later catalogue, or gone with the old one (D1, K4). By its clock, and by what it read: a clock may be
-        behind by more than E, but what is gone went above the lease's end (T5, D4)."""
+        """Raise `RetryError` if the lease allows no more timestamps. The transaction then cannot commit, and the data
+        it read may belong to a later catalog or have been dropped (D1, K4). Both the clock and the timestamps read are
+        checked: a clock may lag by more than E, but data is only dropped above the lease's end (T5, D4)."""
         if self.lease is None:
             return
         newest = self.txn.newest if self.txn is not None else Timestamp(0)
@@ -369,8 +369,8 @@ class Block:
             )
 
     async def true_error(self, error: TxndbError) -> TxndbError:
-        """The error to give for one that came up in it: what may come of a mixed view is a lost transaction if a lock
-        was lost or the catalogue is not its own any more, and an unknown one if nobody can tell (rule K4)."""
+        """Return the error to report for `error`, which may stem from an inconsistent view (rule K4). This is
+        `RetryError` if a lock or the catalog lease was lost, and `UnavailableError` if that cannot be determined."""
         if isinstance(error, TELLS_NOTHING) or self.dead or self.failed:
             return error
         try:
@@ -382,7 +382,7 @@ class Block:
         return error
 
     def release(self) -> None:
-        """Give the lease back."""
+        """Release the catalog lease and the transaction's advisory locks."""
         if self.lease is not None:
             self.services.leases.release(
                 self.lease, Timestamp(0)
@@ -393,7 +393,7 @@ class Block:
             self.locks = None
 
     async def released(self) -> None:
-        """Wait until the advisory locks that it has released are free for other sessions."""
+        """Wait until the released advisory locks are free for other sessions."""
         if self.releasing is not None:
             await asyncio.shield(self.releasing)
             self.releasing = None
@@ -416,11 +416,11 @@ class Block:
             for line in self.audited:
                 self.services.statements.log(f"{line} -- outcome unknown")
             if self.lease is not None:
-                self.lease.note_use(self.lease.not_after)  # it may yet commit, up to there (D4)
+                self.lease.note_use(self.lease.not_after)  # it may still commit, up to the lease's end (D4)
             raise
         except BaseException:
             if self.txn is not None:
-                await self.txn.rollback()  # what failed before the commit itself left its locks
+                await self.txn.rollback()  # a failure before the commit itself leaves locks behind
             raise
         finally:
             self.release()
@@ -429,13 +429,13 @@ class Block:
         self.grant_wishes()
 
     def grant_wishes(self) -> None:
-        """It has committed, or was a query that needs no commit: LISTEN and NOTIFY take effect."""
+        """Apply LISTEN and NOTIFY after the commit, or after a query that needs none."""
         wishes, self.wishes = self.wishes, None
         if wishes is not None:
             wishes.grant()
 
     async def rollback(self) -> None:
-        """Drop it."""
+        """Roll back the transaction and release its locks and lease."""
         self.wishes = None
         try:
             if self.txn is not None:
@@ -447,7 +447,7 @@ class Block:
     # --- savepoints
 
     def savepoint(self, name: str, settings: dict[str, str], local_settings: dict[str, str | None]) -> None:
-        """SAVEPOINT."""
+        """Run SAVEPOINT."""
         mark = self.txn.savepoint() if self.txn is not None else 0
         self.savepoints.append(SavepointMark(name, mark, self, settings, local_settings))
 
@@ -458,13 +458,13 @@ class Block:
         raise sql_error("3B001", f'savepoint "{name}" does not exist')
 
     def release_savepoint(self, name: str) -> None:
-        """RELEASE SAVEPOINT. READ ONLY was set for the inner level alone."""
+        """Run RELEASE SAVEPOINT. READ ONLY set after the savepoint ends with it."""
         at = self._find(name)
         self.writes_refused = self.savepoints[at].writes_refused
         del self.savepoints[at:]
 
     def rollback_to(self, name: str) -> SavepointMark:
-        """ROLLBACK TO SAVEPOINT, which has the settings as they were."""
+        """Run ROLLBACK TO SAVEPOINT. Return the mark, which holds the settings to restore."""
         at = self._find(name)
         if self.dead:
             raise sql_error(
@@ -472,7 +472,7 @@ class Block:
             )
         found = self.savepoints[at]
         if self.txn is not None:
-            # First of all: where a lock was lost the block stays as it is (K7).
+            # This comes first, so that the block stays unchanged if a lock was lost (K7).
             self.txn.rollback_to(found.mark)
         del self.savepoints[at + 1 :]
         if self.locks is not None:
@@ -492,7 +492,7 @@ class Block:
         return found
 
     def set_catalog(self, catalog: Catalog) -> None:
-        """Own DDL changed the catalogue."""
+        """Install the catalog that the transaction's own DDL produced."""
         if self.txn is None:
             raise InternalError("DDL in a read-only transaction")
         self.catalog = catalog
@@ -502,7 +502,7 @@ class Block:
 
 @contextmanager
 def reading(services: SqlServices, block: Block | None) -> Iterator[Block]:
-    """The open transaction, or else a read-only one for as long as a statement looks at the catalogue."""
+    """Yield the open transaction, or a temporary read-only one, for a statement that reads the catalog."""
     if block is not None:
         yield block
         return

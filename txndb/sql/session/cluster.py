@@ -1,4 +1,4 @@
-"""What statements ask of the cluster's placement."""
+"""The interface through which statements control range placement and cluster settings."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from txndb.ids import Timestamp
 
 
 class RangeShape(NamedTuple):
-    """A range, and by their nodes its replicas."""
+    """A range and its replicas, which are given by node id."""
 
     range_id: int
     start: bytes
@@ -22,25 +22,25 @@ class RangeShape(NamedTuple):
 
 
 class ClusterControl(Protocol):
-    """Changes take effect at once, apart from the session's transaction. A text of None stands for the default."""
+    """Cluster controls. Changes apply at once, outside the session's transaction. A text of None means the default."""
 
     def settings(self, name: str = "") -> list[tuple[str, str]]:
-        """(name, value) of one, or of all."""
+        """Return (name, value) for the named setting, or for all settings."""
 
     async def set_setting(self, name: str, text: str | None) -> None:
-        """Change one."""
+        """Change a cluster setting."""
 
     async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
-        """Of a table, or with 0 the default one; without options all are reset. A warning, if there is one."""
+        """Configure a table's zone, or the default zone for id 0. No options resets it. Return a warning, if any."""
 
     async def alter_node(self, node: int, action: str) -> None:
-        """Begin to drain, decommission or recommission it."""
+        """Start to drain, decommission or recommission a node."""
 
     async def loosen(self, keys: Sequence[bytes]) -> None:
         """Let the ranges that begin at these keys be merged away."""
 
     def follower_timestamp(self) -> Timestamp:
-        """One that followers have closed."""
+        """Return a timestamp that is closed on followers."""
 
     async def newest_nearby(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
         """The newest timestamp at which these keys can be read without a leaseholder."""

@@ -1,7 +1,6 @@
-"""What the statements of one session run with, beside the data: who it is, its settings, the time, its sequences.
+"""The execution context of a session's statements: its user, settings, time and sequences.
 
-Settings are kept as text. What runs often asks for them in another form, which `take_settings` makes whenever one has
-changed.
+Settings are stored as text. `take_settings` converts those that hot paths need whenever a setting changes.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ EPOCH_2000_US: Final = 946_684_800_000_000
 
 
 class SessionContext:
-    """One session's."""
+    """The state that all statements of one session share."""
 
     def __init__(self, services: SqlServices, info: SessionInfo, settings: Settings, role: RoleDesc) -> None:
         self.services = services
@@ -46,7 +45,7 @@ class SessionContext:
         self.locks = info.locks = AdvisoryLocks(services, info, lambda: self.waits.lock_us)
         self.inbox = info.inbox = Inbox(services.notifications, info)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
-        """For functions that look into the catalogue; whoever plans or runs a statement puts its catalogue in."""
+        """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
         self.identity = info.identity = Identity(role, self.functions, settings)
         settings.permit = self.identity.permit
         self.env = types.EvalContext(
@@ -59,18 +58,18 @@ class SessionContext:
             session=self.functions,
         )
         self.parameters: dict[str, str] = {}
-        """What clients are told about, by display name."""
+        """The parameters that are reported to the client, by display name."""
         self.notices: list[Notice] = []
         self.waits = Waits(settings)
         self.reads_only = False
-        """Whether a transaction that says nothing of it may not write."""
+        """Whether transactions are read-only by default."""
         self.isolation = ""
-        """Its level."""
+        """The default isolation level."""
         self._tracking = self.functions.catalog
         self.take_settings()
 
     def look_into(self, catalog: Catalog, block: Block) -> Catalog:
-        """Functions look into this catalogue, and what they find is noted as used in `block` (D9)."""
+        """Point functions at `catalog`, and track their look-ups in the read set of `block` (D9)."""
         lease, tracking = block.lease, self._tracking
         noted = lease.noted if lease is not None else None
         if tracking.derived is catalog.derived:
@@ -82,12 +81,12 @@ class SessionContext:
 
     @asynccontextmanager
     async def looking(self, block: Block | None) -> AsyncIterator[Catalog]:
-        """`look_into` the newest catalogue, for a statement that does not begin its transaction's work."""
+        """Call `look_into` with the newest catalog, without starting the transaction."""
         with reading(self.services, block if block is not None and block.started else None) as used:
             yield self.look_into(await used.tracking_catalog(), used)
 
     def take_settings(self) -> None:
-        """The settings changed."""
+        """Refresh the values that are derived from settings."""
         settings = self.settings
         self.parameters |= settings.reported()
         self.parameters["server_version"] = self.services.server_version
@@ -106,7 +105,7 @@ class SessionContext:
         self.env.schema = next(iter(self.info.search_path), "")
 
     def exec_context(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
-        """What a statement's operators run with in `block`."""
+        """Build the execution context for a statement in `block`."""
         env = self.env
         self.info.running = block
         if env.routines is not None and env.routines.nesting.places:
@@ -133,7 +132,7 @@ class SessionContext:
         return self._new(block, tracking, params)
 
     def _of_function(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
-        """A statement inside another has that one's time, and tells it what it writes."""
+        """Build the context of a nested statement, which shares the outer one's time and reports its writes to it."""
         if block.txn is not None:
             self.env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
         x = self._new(block, self.look_into(catalog, block), params)
@@ -155,7 +154,7 @@ class SessionContext:
         return x
 
     def constants(self, exprs: Sequence[ast.Expr], targets: Sequence[SqlType]) -> Sequence[Any]:
-        """The values of expressions without columns, as given types (EXECUTE's arguments)."""
+        """Evaluate expressions without columns as the given types (for EXECUTE's arguments)."""
         catalog = self.functions.catalog
         make = constant_row(catalog, self.info, self.services.virtual, self.env, exprs, targets)
         return make()

@@ -1,10 +1,10 @@
-"""Who a session is: the role that logged in, its session user, and the current user, whose rights count.
+"""A session's identity: the login role, the session user, and the current user, whose privileges apply.
 
-SET SESSION AUTHORIZATION and SET ROLE are settings, so that transactions, savepoints and functions undo them as any.
+SET SESSION AUTHORIZATION and SET ROLE are settings, so that transactions, savepoints and functions undo them.
 
 Invariants:
 1. A name in those two settings has passed `permit`, and means the role that it meant then.
-2. Neither changes while something acts as another role.
+2. Neither setting changes inside `acting_as`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from txndb.sql.session.settings import AUTHORIZATION, ROLE, Settings
 
 
 class Identity:
-    """One session's. It keeps the session's `SessionInfo` in step."""
+    """The roles of one session. It keeps the session's `SessionInfo` up to date."""
 
     def __init__(self, login: RoleDesc, functions: CatalogContext, settings: Settings) -> None:
         self.login = self.session_user = self.outer_user = login
@@ -31,7 +31,7 @@ class Identity:
         self._path: list[str] = []
 
     def permit(self, key: str, value: str | None) -> None:
-        """42501 unless it may give one of `settings.GUARDED` this value."""
+        """Raise 42501 unless the session may set a parameter in `settings.GUARDED` to this value."""
         catalog = self._functions.catalog
         may = self._functions.info.authority(catalog)
         if key not in (ROLE, AUTHORIZATION):
@@ -67,7 +67,7 @@ class Identity:
 
     @contextmanager
     def acting_as(self, catalog: Catalog | None, role_id: int) -> Iterator[None]:
-        """With another current user: the owner of a function, or of a table that is kept in order."""
+        """Switch the current user temporarily, to the owner of a function or of a table under maintenance."""
         role = (catalog or self._functions.catalog).role_or_database(role_id)
         outer, self._acting = self._acting, role if isinstance(role, RoleDesc) else plain_role(role_id, "")
         self._tell()
@@ -78,7 +78,7 @@ class Identity:
             self._tell()
 
     def withhold(self, error: TxndbError) -> None:
-        """Take away a detail that shows what the current user may not read."""
+        """Remove an error's detail if it shows data that the current user may not read."""
         if error.shown is not None:
             may = self._functions.info.authority(self._functions.catalog.tracking(None))
             if not may.may_see(*error.shown):

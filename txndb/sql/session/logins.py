@@ -1,4 +1,4 @@
-"""What the front door has to know of a role before there is a session."""
+"""The role attributes that authentication needs before a session exists."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ class Login(msgspec.Struct, frozen=True):
     may_log_in: bool
     superuser: bool
     valid_until_us: int | None
-    """Of the password, since the Unix epoch."""
+    """The password's expiry time, since the Unix epoch."""
     expired: bool
     member_of: frozenset[str]
-    """Directly or not, and itself."""
+    """The role itself and all roles that it is a direct or indirect member of."""
     connection_limit: int
-    """-1: none."""
+    """The connection limit, or -1 for none."""
 
 
 async def find_login(services: SqlServices, name: str) -> Login | None:
-    """None if there is no such role."""
+    """Return a role's login attributes, or None if there is no such role."""
     with reading(services, None) as block:
         catalog = await block.catalog_for(SHARED_OBJECTS)
     role = catalog.role(name)

@@ -1,8 +1,8 @@
-"""The modes of a transaction: BEGIN's, SET TRANSACTION's, and the parameters that are the same by another name.
+"""Transaction modes, as set by BEGIN, SET TRANSACTION and the equivalent parameters.
 
-A transaction in which nothing ran yet begins anew with other modes. One in which something ran, or that has savepoints,
-is never replaced, for that would undo what the client was told of: `Block` says what may still change (`set_read_only`,
-`set_isolation`).
+A transaction that has run nothing yet is restarted with the new modes. One that has run a statement or has savepoints
+is never replaced, because that would undo acknowledged work. `Block.set_read_only` and `Block.set_isolation` decide
+what may still change.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from txndb.sql.session.transactions import Transactions
 async def open_block(
     transactions: Transactions, modes: ast.TransactionModes, params: Sequence[object]
 ) -> None:
-    """BEGIN where there is no transaction."""
+    """Run BEGIN outside a transaction."""
     transactions.current = _new_block(transactions, modes, params)
     _note_deferrable(transactions, modes.deferrable)
     await _bind_past(transactions.current)
 
 
 def _note_deferrable(transactions: Transactions, deferrable: bool | None) -> None:
-    """For SHOW only: every snapshot is safe at once."""
+    """Record DEFERRABLE for SHOW only, because every snapshot is safe at once."""
     if deferrable is not None:
         transactions.context.settings.set_for("transaction_deferrable", str(deferrable), local=True)
 
@@ -51,7 +51,7 @@ def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: 
 
 
 async def _bind_past(block: Block) -> None:
-    """A transaction of the past is bound against the catalogue of then, from its first statement on (rule S2)."""
+    """Bind a historical transaction to the catalog as of its timestamp, from its first statement (rule S2)."""
     if block.snapshot is not None and block.snapshot.timestamp is not None:
         await block.current_catalog(past=True)
 
@@ -59,12 +59,12 @@ async def _bind_past(block: Block) -> None:
 async def set_modes(
     transactions: Transactions, block: Block, modes: ast.TransactionModes, params: Sequence[object]
 ) -> None:
-    """Give the current transaction, `block`, other modes where PostgreSQL does."""
+    """Change the modes of the current transaction, `block`, where PostgreSQL allows it."""
     _note_deferrable(transactions, modes.deferrable)
     level = block.isolation
     if modes.isolation is not None:
         block.set_isolation(modes.isolation)
-    other_view = block.read_only and block.isolation != level  # of one snapshot, or of many
+    other_view = block.read_only and block.isolation != level  # one snapshot, or one per statement
     if modes.as_of is None and modes.read_only in (None, block.read_only) and not other_view:
         return
     if block.started or block.savepoints:
@@ -86,7 +86,7 @@ async def set_modes(
 async def set_parameter(
     transactions: Transactions, block: Block | None, name: str, value: str | None
 ) -> None:
-    """SET of `transaction_read_only` and its like; outside a transaction there is nothing that it could change."""
+    """Set a mode through a parameter such as `transaction_read_only`. This has no effect outside a transaction."""
     if value is None:
         value = TRANSACTION_PARAMETERS[name]
     checked = transactions.context.settings.check(name, value)

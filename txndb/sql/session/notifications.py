@@ -1,16 +1,16 @@
-"""LISTEN and NOTIFY: short texts from session to session, over all nodes.
+"""LISTEN and NOTIFY: short messages between sessions on any nodes.
 
 | part | one per | holds |
 |---|---|---|
-| `Notifications` | node | who listens to what; `broadcast` carries on what is sent here |
-| `Inbox` | session | its channels, and what has come for it |
-| `PendingNotifies` | transaction | what LISTEN, UNLISTEN and NOTIFY asked for in it |
+| `Notifications` | node | the listeners of each channel; `broadcast` forwards to other nodes |
+| `Inbox` | session | its channels and received notifications |
+| `PendingNotifies` | transaction | its pending LISTEN, UNLISTEN and NOTIFY actions |
 
 Invariants:
-1. Wishes come true when their transaction has committed, in the order in which they were made: whoever is told of a
-   change can read it. What was rolled back, to a savepoint too, is forgotten.
-2. Equal texts of one transaction on one channel are sent once.
-3. A session is given what has come between its transactions only.
+1. Actions take effect in order after their transaction commits, so a session that is notified of a change can read it.
+   Actions that were rolled back, also to a savepoint, are dropped.
+2. Identical payloads on one channel are sent once per transaction.
+3. A session receives notifications only between its transactions.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from txndb.versions import Since
 PAYLOAD_BYTES_MAX: Final = 7_999
 CHANNEL_BYTES_MAX: Final = 63
 WISHES_MAX: Final = 1_000_000
-"""Of one transaction."""
+"""The most pending actions in one transaction."""
 WAITING_MAX: Final = 1_000_000
-"""What a session may leave unread, in notifications; those after them are lost to it, and it is told so."""
+"""The most unread notifications of a session. Further ones are dropped, and the session is told so."""
 NO_DATABASE: Final = 0
-"""Where the node's own parts tell each other something; sessions cannot listen there."""
+"""The database id of internal notifications. Sessions cannot listen on it."""
 
 _VOID: Final = 2278
 
 
 class Notification(NamedTuple):
-    """One text, and the process id of the session that sent it."""
+    """A notification and the process id of the session that sent it."""
 
     process_id: int
     channel: str
@@ -44,7 +44,7 @@ class Notification(NamedTuple):
 
 
 class HasVersion(Protocol):
-    """Who knows the cluster's version."""
+    """A source of the cluster version."""
 
     @property
     def version_in_use(self) -> int:
@@ -52,23 +52,23 @@ class HasVersion(Protocol):
 
 
 class Listener(Protocol):
-    """Who listens."""
+    """A receiver of notifications."""
 
     def take(self, one: Notification) -> None:
-        """One has come. It must not end or begin to listen here."""
+        """Receive a notification. This must not start or stop listening."""
 
 
 class Notifications:
-    """One node's."""
+    """The listeners on one node."""
 
     def __init__(self, cluster: HasVersion) -> None:
         self._cluster = cluster
         self._listeners: dict[tuple[int, str], dict[Listener, None]] = {}
         self.broadcast: Callable[[int, list[Notification]], None] = lambda database_id, sent: None
-        """Carries them to the other nodes."""
+        """Sends notifications to the other nodes."""
 
     def must_reach_all(self, what: str) -> None:
-        """0A000 while a member runs a program that would not pass notifications on."""
+        """Raise 0A000 while any node runs a release that does not forward notifications."""
         if self._cluster.version_in_use < Since.NOTIFY:
             raise FeatureNotSupportedError(
                 f"{what} cannot be used before all members of the cluster run this release",
@@ -76,23 +76,23 @@ class Notifications:
             )
 
     def begin(self, database_id: int, channel: str, listener: Listener) -> None:
-        """LISTEN."""
+        """Start listening on a channel."""
         self._listeners.setdefault((database_id, channel), {})[listener] = None
 
     def end(self, database_id: int, channel: str, listener: Listener) -> None:
-        """UNLISTEN."""
+        """Stop listening on a channel."""
         listeners = self._listeners.get((database_id, channel), {})
         listeners.pop(listener, None)
         if not listeners:
             self._listeners.pop((database_id, channel), None)
 
     def send(self, database_id: int, sent: list[Notification]) -> None:
-        """To everybody who listens in that database, on every node."""
+        """Send notifications to the database's listeners on every node."""
         self.deliver(database_id, sent)
         self.broadcast(database_id, sent)
 
     def deliver(self, database_id: int, sent: Iterable[Notification]) -> None:
-        """To the sessions of this node."""
+        """Deliver notifications to the listeners on this node."""
         if not self._listeners:
             return
         for one in sent:
@@ -101,21 +101,21 @@ class Notifications:
 
 
 class Inbox:
-    """One session's."""
+    """The channels and received notifications of one session."""
 
     def __init__(self, notifications: Notifications, info: SessionInfo) -> None:
         self.info = info
         self.channels: dict[str, None] = {}
         self.waiting: list[Notification] = []
-        """What has come, for the caller to take out."""
+        """Received notifications, which the caller removes."""
         self.lost = 0
-        """How many had no room in `waiting`."""
+        """The number of notifications dropped because `waiting` was full."""
         self.on_arrival: Callable[[], None] | None = None
-        """Told when `waiting` is not empty any more."""
+        """Called when `waiting` becomes non-empty."""
         self._notifications = notifications
 
     def take(self, one: Notification) -> None:
-        """One has come."""
+        """Receive a notification."""
         if len(self.waiting) >= WAITING_MAX:
             self.lost += 1
             return
@@ -124,7 +124,7 @@ class Inbox:
             self.on_arrival()
 
     def wish(self, wish: Wish, block: HasWishes | None) -> None:
-        """LISTEN, UNLISTEN or NOTIFY in a transaction, or outside any."""
+        """Queue LISTEN, UNLISTEN or NOTIFY in a transaction, or apply it at once outside one."""
         if wish[0] != "unlisten":
             self._notifications.must_reach_all(wish[0].upper())
         if block is None:
@@ -137,7 +137,7 @@ class Inbox:
         block.wishes.add(wish)
 
     def notify(self, channel: str, payload: str) -> None:
-        """NOTIFY, and pg_notify() in the transaction that runs."""
+        """Run NOTIFY or pg_notify() in the running transaction."""
         if not channel:
             raise sql_error("22023", "channel name cannot be empty")
         if len(channel.encode()) > CHANNEL_BYTES_MAX:
@@ -147,7 +147,7 @@ class Inbox:
         self.wish(("notify", channel, payload), self.info.running)
 
     def grant(self, wishes: Iterable[Wish]) -> None:
-        """Their transaction has committed."""
+        """Apply the actions of a committed transaction."""
         sent: list[Notification] = []
         for kind, channel, payload in wishes:
             if kind == "notify":
@@ -163,17 +163,17 @@ class Inbox:
             self._notifications.send(self.info.database_id, sent)
 
     def close(self) -> None:
-        """The session is over."""
+        """Stop listening at the end of the session."""
         self.on_arrival = None
         self.grant([("unlisten", "", "")])
 
 
 Wish = tuple[Literal["listen", "unlisten", "notify"], str, str]
-"""What is asked for, the channel ("" for all), the text."""
+"""A pending action: its kind, its channel ("" for all) and its payload."""
 
 
 class PendingNotifies:
-    """One transaction's."""
+    """The pending LISTEN, UNLISTEN and NOTIFY actions of one transaction."""
 
     __slots__ = ("_inbox", "_made", "_sent")
 
@@ -186,7 +186,7 @@ class PendingNotifies:
         return len(self._made)
 
     def add(self, wish: Wish) -> None:
-        """One more; a text that is sent already is not sent twice."""
+        """Queue an action, unless it is a duplicate notification."""
         if len(self._made) >= WISHES_MAX:
             raise sql_error("54000", "too many notifications in one transaction")
         if wish[0] == "notify":
@@ -196,17 +196,17 @@ class PendingNotifies:
         self._made.append(wish)
 
     def back_to(self, count: int) -> None:
-        """ROLLBACK TO SAVEPOINT."""
+        """Drop all but the first `count` actions, for ROLLBACK TO SAVEPOINT."""
         self._sent.difference_update(self._made[count:])
         del self._made[count:]
 
     def grant(self) -> None:
-        """The transaction has committed. Its own channels count from its beginning."""
+        """Apply the actions after the commit. LISTEN and UNLISTEN go first, so they cover the whole transaction."""
         self._inbox.grant(sorted(self._made, key=lambda wish: wish[0] == "notify"))
 
 
 class HasWishes(Protocol):
-    """A transaction."""
+    """A transaction that can hold pending actions."""
 
     wishes: PendingNotifies | None
 
@@ -223,7 +223,7 @@ def _channels(context: CatalogContext) -> list[tuple[str]]:
 
 
 def notification_functions() -> list[CatalogFunction]:
-    """pg_notify(channel, payload) and pg_listening_channels()."""
+    """Return pg_notify(channel, payload) and pg_listening_channels()."""
     named = (VirtualColumn("pg_listening_channels", TEXT.oid),)
     return [
         CatalogFunction("pg_notify", (TEXT.oid, TEXT.oid), _VOID, _notify, strict=False),

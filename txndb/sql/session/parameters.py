@@ -11,11 +11,11 @@ TRANSACTION_PARAMETERS: Final = {
     name: PARAMETERS[name].default
     for name in ("transaction_deferrable", "transaction_isolation", "transaction_read_only")
 }
-"""What is a mode of the transaction and no setting of the session, with what DEFAULT means there."""
+"""The parameters that are transaction modes rather than session settings, with their defaults."""
 
 
 class FunctionParameters:
-    """`SessionParameters` of the catalogue over a session's settings and its current transaction."""
+    """Implements the catalog's `SessionParameters` over a session's settings and current transaction."""
 
     def __init__(self, transactions: Transactions) -> None:
         self._transactions = transactions
@@ -39,7 +39,7 @@ class FunctionParameters:
         return context.settings.show(name)
 
     def described(self) -> list[tuple[str, str, str, bool]]:
-        """(name, value in its unit, default, whether it is fixed) of all, by name."""
+        """Return (name, value in its unit, default, whether it is fixed) for all parameters, sorted by name."""
         settings = self._context.settings
         told = {
             key: self.show(key)
@@ -56,7 +56,7 @@ class FunctionParameters:
         ]
 
     def set_config(self, name: str, value: str | None, local: bool) -> str:
-        """SET, or SET LOCAL, which holds for the transaction block; outside one it has no lasting effect."""
+        """Run SET or SET LOCAL. SET LOCAL lasts for the transaction block, and has no lasting effect outside one."""
         settings, key = self._context.settings, name.lower()
         if key in TRANSACTION_PARAMETERS:
             return self._set_mode(key, TRANSACTION_PARAMETERS[key] if value is None else value)
@@ -70,7 +70,7 @@ class FunctionParameters:
         return settings.show(key)
 
     def _set_mode(self, key: str, value: str) -> str:
-        """Of the transaction that the function is called in: something runs in it."""
+        """Set a mode of the calling transaction, which has already started."""
         checked, block = self._context.settings.check(key, value), self._transactions.current
         if block is not None and key == "transaction_read_only":
             block.set_read_only(checked == "on")

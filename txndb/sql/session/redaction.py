@@ -1,4 +1,4 @@
-"""A statement as others may see it. The text may be cut off or no SQL at all, so the tokenizer is of no use."""
+"""Redaction of statements for logs and other sessions. The tokenizer is not used, as the text may be cut or invalid."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from txndb.lexical import DOLLAR_QUOTE, WORD
 
 _ESCAPED: Final = r"'(?:[^'\\]++|\\.?)*+'?"
 _NEXT_LINE: Final = r"[ \t\f\v]*+(?:--[^\n\r]*+)?[\n\r](?:\s++|--[^\n\r]*+)*"
-"""Between the parts of a string that is continued."""
+"""The separator between the parts of a continued string literal."""
 _PIECE: Final = re.compile(
     rf"""(?P<hidden>--[^\n\r]*+|/\*|[eE]{_ESCAPED}(?:(?:{_NEXT_LINE})?{_ESCAPED})*|(?:'[^']*+'?)++"""
     rf"""|(?P<tag>{DOLLAR_QUOTE}).*?(?:(?P=tag)|\Z)|[0-9][0-9.]*+(?:[eE][-+]?[0-9]++)?)"""
@@ -31,7 +31,7 @@ def _end_of_comment(text: str, at: int) -> int:
 
 
 def for_log(text: str) -> str:
-    """One line without constants, comments and control characters."""
+    """Return the text as one line without constants, comments or control characters."""
     pieces, at = [], 0
     while found := _PIECE.match(text, at):
         pieces.append("?" if found["hidden"] else found[0])

@@ -1,4 +1,4 @@
-"""All sessions of the cluster, as one of them sees the others: what they do, ending them, and deadlocks among them."""
+"""The session registry: activity, cancellation, termination and deadlock detection across the cluster."""
 
 from __future__ import annotations
 
@@ -18,41 +18,41 @@ LOOK_AGAIN_S: Final = 0.05
 
 
 class RegisteredSession(Protocol):
-    """A session, to the others."""
+    """A session as other sessions see it."""
 
     @property
     def process_id(self) -> int:
-        """Its number."""
+        """The backend process id."""
 
     @property
     def role_id(self) -> int:
-        """Who logged in."""
+        """The id of the login role."""
 
     def state(self) -> SessionState:
-        """What it does."""
+        """Report the session's current activity."""
 
     def patient_request(self) -> tuple[bytes, int] | None:
-        """The request for locks that it waits for under READ COMMITTED."""
+        """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
 
     def interrupt(self, error: TxndbError) -> None:
-        """End its statement."""
+        """End the running statement with `error`."""
 
     def signal(self, *, terminate: bool) -> None:
-        """Cancel its statement, or end it."""
+        """Cancel the running statement or terminate the session."""
 
 
 class Peers(Protocol):
     """The rest of the cluster."""
 
     async def survey(self) -> ClusterActivity:
-        """Of all nodes that answer, this one too."""
+        """Collect the activity of all nodes that respond, including this one."""
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
-        """Signal a session of another node; whether there is one."""
+        """Signal a session on another node, and return whether it exists."""
 
 
 class Sessions:
-    """One node's."""
+    """The registry of one node's sessions."""
 
     def __init__(self) -> None:
         self.here: dict[RegisteredSession, None] = {}
@@ -60,34 +60,34 @@ class Sessions:
         self._waiting: dict[RegisteredSession, tuple[bytes, int]] = {}
 
     def states(self) -> list[SessionState]:
-        """Of those on this node."""
+        """Return the states of this node's sessions."""
         return [one.state() for one in self.here]
 
     async def survey(self) -> ClusterActivity:
-        """Of all."""
+        """Collect the activity of the whole cluster."""
         return ClusterActivity(self.states()) if self.peers is None else await self.peers.survey()
 
     def signal_here(self, process_id: int, *, terminate: bool) -> bool:
-        """Signal a session of this node; whether there is one."""
+        """Signal a session on this node, and return whether it exists."""
         found = [one for one in self.here if one.process_id == process_id]
         for one in found:
             one.signal(terminate=terminate)
         return bool(found)
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
-        """The same on whichever node."""
+        """Signal a session on any node, and return whether it exists."""
         if self.signal_here(process_id, terminate=terminate):
             return True
         return self.peers is not None and await self.peers.signal(process_id, terminate=terminate)
 
     def somebody_is_stuck(self) -> bool:
-        """Called about once a second: whether a patient request waits that did so the last time."""
+        """Return whether a READ COMMITTED lock request has waited since the last call, about a second ago."""
         before = self._waiting
         self._waiting = {one: request for one in self.here if (request := one.patient_request())}
         return any(before.get(one) == request for one, request in self._waiting.items())
 
     async def end_deadlocks(self) -> None:
-        """40P01 to those here who must give way, and still wait for the same."""
+        """Raise 40P01 in the local deadlock victims that still wait on the same request."""
         waiting = self._waiting
         survey = await self.survey()
         victims = survey.deadlocked()
@@ -109,7 +109,7 @@ def _signalling(*, terminate: bool) -> Callable[..., Any]:
             ):
                 info.locks.warn(f"PID {process_id} is not a PostgreSQL backend process")
                 return False
-            await asyncio.sleep(0)  # it may be this very session
+            await asyncio.sleep(0)  # the target may be this session
             return not wait_ms or await _has_ended(info.sessions, process_id, wait_ms / 1000)
 
         if wait_ms < 0:
@@ -120,7 +120,7 @@ def _signalling(*, terminate: bool) -> Callable[..., Any]:
 
 
 async def _may_signal(context: CatalogContext, process_id: int) -> bool:
-    """False where nobody can tell whose session it is; 42501 for a stranger's."""
+    """Return False if the session's owner is unknown. Raise 42501 if the user may not signal that owner."""
     may = context.info.authority(context.catalog)
     if may.superuser:
         return True
@@ -151,7 +151,7 @@ def _blocking_pids(context: CatalogContext, process_id: int) -> Any:
 
 
 def session_functions() -> list[CatalogFunction]:
-    """pg_cancel_backend, pg_terminate_backend, pg_blocking_pids."""
+    """Return pg_cancel_backend, pg_terminate_backend and pg_blocking_pids."""
     rows = (
         ("pg_cancel_backend", (INT4.oid,), BOOL.oid, _signalling(terminate=False)),
         ("pg_terminate_backend", (INT4.oid,), BOOL.oid, _signalling(terminate=True)),

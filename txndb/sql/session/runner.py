@@ -1,7 +1,7 @@
-"""Runs what is planned, queries and data changes, in a transaction that the session gives it or in one of their own.
+"""Execution of queries and DML, in the session's transaction or in one of their own.
 
-An autocommit query reads at a snapshot and locks nothing. A query AS OF SYSTEM TIME has a snapshot of the past, and is
-bound against the catalogue of then (rule S2).
+An autocommit query reads at a snapshot and locks nothing. A query AS OF SYSTEM TIME has a historical snapshot, and is
+bound against the catalog as of that time (rule S2).
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from txndb.sql.session.transactions import ATTEMPTS_MAX, Transactions
 
 
 class QueryRunner:
-    """One session's."""
+    """Runs the queries and DML of one session."""
 
     def __init__(self, planner: Planner, transactions: Transactions, guard: Guard) -> None:
         self.gives_long_answers = False
-        """Whether the caller takes a query's rows in pieces (`Result.rest`)."""
+        """Whether the caller accepts streamed results (`Result.rest`)."""
         self._guard = guard
         self._planner = planner
         self._transactions = transactions
@@ -43,7 +43,7 @@ class QueryRunner:
         self._queries = transactions.queries
 
     async def read(self, source: Source, params: Sequence[object]) -> Result:
-        """An autocommit query at a snapshot."""
+        """Run an autocommit query at a snapshot."""
         told = len(self._context.notices)
         for attempt in range(ATTEMPTS_MAX):
             block = self._transactions.new_block(read_only=True)
@@ -74,7 +74,7 @@ class QueryRunner:
     async def run(
         self, block: Block, source: Source, params: Sequence[object], in_pieces: bool = False
     ) -> Result:
-        """In `block`. `in_pieces`: a query that may have many rows need not give all of them at once."""
+        """Run a statement in `block`. With `in_pieces`, a query that may return many rows can stream them."""
         try:
             if block.catalog is None:
                 await block.current_catalog()
@@ -83,7 +83,7 @@ class QueryRunner:
             as_of = self._as_of_expression(source)
             if as_of is None or block.explicit:
                 raise
-            # What it names need not exist any more (S2).
+            # The objects that it names may have been dropped since (S2).
             return await self._as_of(as_of, source, params, [*params, *(v.value for v in source.literals)])
         if found.plan.as_of is not None:
             if block.explicit:
@@ -119,8 +119,8 @@ class QueryRunner:
         return Result(_tag(found.kind, count), columns, rows, rest=rest)
 
     def _values(self, found: Executable, source: Source, params: Sequence[object]) -> Sequence[Any]:
-        """Parameters: the client's, then the literals lifted from the text, read by the types they turned out to be.
-        The statement's context is made before: 'now' is its time."""
+        """Return the client's parameters, followed by the literals lifted from the text, parsed as their inferred
+        types. The statement's context must already exist, because 'now' is its time."""
         if not source.literals:
             if len(params) < len(found.param_types):
                 raise sql_error(
@@ -144,7 +144,7 @@ class QueryRunner:
             values.append(value)
         return values
 
-    # --- the past
+    # --- historical queries
 
     def _as_of_expression(self, source: Source) -> ast.Expr | None:
         """The statement's AS OF SYSTEM TIME, by its syntax alone."""
@@ -159,7 +159,7 @@ class QueryRunner:
         values: Sequence[Any],
         tables: Sequence[int] = (),
     ) -> Result:
-        """A query AS OF SYSTEM TIME."""
+        """Run a query AS OF SYSTEM TIME."""
         services = self._context.services
         at = await query_timestamp(services, self._context.env, as_of, values, tables)
         try:
@@ -167,7 +167,7 @@ class QueryRunner:
         except SqlError:
             if not leaves_choice(as_of):
                 raise
-            # What it names is younger than what the replicas here have.
+            # The objects that it names are newer than the data of the local replicas.
             block, catalog, past = await self._planned_at(make_timestamp(services.wall_us()), source)
         columns = promised_columns(past, source)
         x = self._context.exec_context(block, catalog, ())
@@ -176,7 +176,7 @@ class QueryRunner:
         return Result(_tag(past.kind, count), columns, rows)
 
     async def _described_as_of(self, source: Source, error: SqlError) -> Executable:
-        """The plan of a query of the past that names what is gone now; any other raises its `error`."""
+        """Plan a historical query that names objects dropped since. For any other query, raise `error`."""
         as_of = self._as_of_expression(source)
         if not isinstance(as_of, ast.Literal):
             raise error
@@ -191,8 +191,8 @@ class QueryRunner:
     # --- statements that are prepared, or read in parts
 
     async def describe(self, made: PreparedStatement, source: Source) -> None:
-        """Find a prepared statement's parameter types and result columns. `source`: its own, or of the query that it
-        declares a cursor for, which has no columns yet."""
+        """Find a prepared statement's parameter types and result columns. `source` is the statement's own, or for
+        DECLARE that of the cursor's query; DECLARE itself has no columns."""
         itself = source is made.source
         with reading(self._context.services, self._transactions.current) as used:
             try:
@@ -206,7 +206,9 @@ class QueryRunner:
                 found = await self._described_as_of(source, error)
             made.describe(found.param_types, columns_of(found) if itself else None)
             if itself and found.plan.as_of is None:
-                self._planner.keep(catalog, source, used, found)  # with its types it is the same plan
+                self._planner.keep(
+                    catalog, source, used, found
+                )  # the plan is the same for the inferred types
 
     async def open_portal(self, portal: Portal, block: Block) -> None:
         """Begin a portal's query, to be read as far as the client asks."""
@@ -216,7 +218,7 @@ class QueryRunner:
         if found.locks and block is self._transactions.current:
             block.write_txn("SELECT FOR UPDATE")
         if found.plan.as_of is not None or found.plan.may_write:
-            portal.done = True  # or `settle` would begin it
+            portal.done = True  # otherwise `settle` would start it
             portal.hold(await self.run(block, source, portal.params))
         else:
             self._begin(portal, block, catalog, found)
@@ -229,7 +231,7 @@ class QueryRunner:
     async def open_cursor(
         self, node: ast.DeclareCursor, source: Source, params: Sequence[object], block: Block
     ) -> Cursor:
-        """The cursor of a DECLARE, at its start."""
+        """Open the cursor of a DECLARE, positioned before the first row."""
         inner = query_of_cursor(node, source)
         catalog, found = await self._planner.planned(inner, block)
         if found.plan.as_of is not None:
@@ -245,13 +247,13 @@ class QueryRunner:
         made = Cursor(
             block, found.stream(x), columns_of(found) or (), scroll=bool(node.scroll), hold=node.hold
         )
-        if found.plan.may_write:  # no query that writes is ever half read
+        if found.plan.may_write:  # a query that writes always runs to completion
             await made.settle()
         return made
 
     async def settle(self, block: Block) -> None:
-        """Before `block` writes: portals and cursors go on to show it as it was. Queries that were bound in it and not
-        run begin here: what writes or locks itself does so when it is run."""
+        """Materialize portals and cursors before `block` writes, so that they do not see the write. Queries that were
+        bound but not yet run start here, except those that write or lock, which wait for Execute."""
         if block is self._transactions.current:
             for portal in self._queries.portals.values():
                 source = portal.prepared.source

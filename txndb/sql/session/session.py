@@ -1,17 +1,18 @@
-"""The session of one connection: the simple and the extended protocol over the statements it runs.
+"""A connection's session, which runs statements for the simple and extended query protocols.
 
 | part | holds |
 |---|---|
 | `SessionContext` | settings, user, time, sequences |
-| `PreparedStatements`, `OpenQueries` | what has a name: statements; portals and cursors |
+| `PreparedStatements`, `OpenQueries` | prepared statements; portals and cursors |
 | `Transactions` | the transaction that statements run in, what begins and ends with it |
 | `Guard` | the running statement, for a cancel or a timeout to end it |
 | `BackendStatus` | what other sessions see of it |
-| `Planner`, `QueryRunner` | nothing: they plan and run queries and data changes with the others |
+| `Planner`, `QueryRunner` | no state: they plan and run queries and DML using the other parts |
 
-All other statements are utilities (`utilities`), which get the session itself.
+All other statements are utility statements. Their handlers (`utilities`) receive the session itself.
 
-Driven by one caller at a time (the wire server, the embedded driver, the simulator); only `cancel` may come in between.
+One caller at a time drives a session (the wire server, the embedded driver, the simulator); only `cancel` may be called
+concurrently.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _ABORTED: Final = "current transaction is aborted, commands ignored until end of
 
 
 class Utilities(Protocol):
-    """The statements that are not planned; given to a session when it is made."""
+    """The handler of utility statements, which a session receives at construction."""
 
     async def run(
         self,
@@ -61,10 +62,10 @@ class Utilities(Protocol):
         params: Sequence[object],
         block: Block | None,
     ) -> Result:
-        """Run one; `block` is the current transaction, if any."""
+        """Run a utility statement. `block` is the current transaction, if any."""
 
     def columns(self, session: Session, node: ast.Statement) -> tuple[ColumnInfo, ...] | None:
-        """The result columns of one, for Describe."""
+        """Return a utility statement's result columns, for Describe."""
 
 
 class Session:
@@ -84,24 +85,24 @@ class Session:
         self.planner = Planner(context)
         self.runner = QueryRunner(self.planner, self.transactions, self.guard)
         self.env = context.env
-        """What values are read and written by: time zone, names."""
+        """The context for parsing and formatting values, such as the time zone and object names."""
         self.parameters = context.parameters
-        """The parameters that clients are told about, by display name."""
+        """The parameters that are reported to the client, by display name."""
         self.inbox = context.inbox
-        """What it listens to, and what has come."""
+        """The session's channels and received notifications."""
         self.notices = context.notices
-        """For the client, who takes them out."""
+        """Notices for the client, which the caller removes."""
         self.temporary = TemporaryTables(context.info, self.run_text)
         context.info.cursors = self.queries.rows
         context.info.prepared = self.prepared.rows
         context.locks.warn = lambda text: self.notice("WARNING", "01000", text)
         context.info.parameters = FunctionParameters(self.transactions)
 
-    # --- what the caller asks
+    # --- the caller's interface
 
     @property
     def status(self) -> str:
-        """The transaction state, as ReadyForQuery tells it."""
+        """The transaction state, as ReadyForQuery reports it."""
         block = self.transactions.current
         if block is None or not block.explicit:
             return "I"
@@ -109,7 +110,7 @@ class Session:
 
     @property
     def process_id(self) -> int:
-        """What functions and other sessions know it by."""
+        """The backend process id, which identifies the session to functions and other sessions."""
         return self.context.info.backend_pid
 
     @process_id.setter
@@ -117,7 +118,7 @@ class Session:
         self.context.info.backend_pid = number
 
     def notice(self, severity: str, sqlstate: str, message: str, hint: str = "", detail: str = "") -> None:
-        """Tell the client something beside the result, if it wants to hear of that kind."""
+        """Queue a notice for the client, unless `client_min_messages` suppresses it."""
         wanted = self.context.settings.get("client_min_messages")
         if (
             severity != "INFO"
@@ -127,28 +128,28 @@ class Session:
         self.notices.append(Notice(severity, sqlstate, message, detail, hint))
 
     def idle_bound(self) -> Bound | None:
-        """How long the caller may leave the session without a statement, and what ends it."""
+        """Return how long the session may stay idle, and the timeout error."""
         return self.guard.idle_bound()
 
     def cancel(self) -> None:
-        """From another task: the running statement ends with 57014, unless its commit was already sent."""
+        """Cancel the running statement with 57014 from another task, unless its commit was already sent."""
         self.guard.cancel()
 
     def attach(self, client: tuple[str, int] | None, on_end: Callable[[], None]) -> None:
-        """Where its client is, and what to call when another session ends it."""
+        """Record the client's address and the callback for termination by another session."""
         self.presence.client, self.presence.on_end = client, on_end
 
     def give_long_answers(self) -> None:
-        """The caller takes rows in pieces: a query's `Result` may have a `rest`, which it reads to its end, or closes,
-        before it asks for anything else."""
+        """Enable streamed results. A `Result` may then have a `rest`, which the caller must read to the end or close
+        before its next request."""
         self.runner.gives_long_answers = True
 
     async def fail(self, error: TxndbError) -> None:
-        """A protocol-level error occurred: the transaction, if any, has failed, and holds nobody up any more."""
+        """Fail the current transaction, if any, after a protocol error, so that it no longer blocks others."""
         await self.transactions.fail(error)
 
     async def close(self) -> None:
-        """The connection ended."""
+        """Clean up after the connection has ended."""
         self.inbox.close()
         self.services.sessions.here.pop(self.presence, None)
         try:
@@ -160,12 +161,12 @@ class Session:
     # --- one statement
 
     async def execute(self, sql: str, params: Sequence[object] = ()) -> Result:
-        """One statement with parameters in internal representation; a transaction of its own outside a block."""
+        """Run one statement with parameters in internal representation. Outside a block it autocommits."""
         self.presence.query = sql
         return await self.guard.run(self._run(make_source(self.services, sql, lift=not params), params))
 
     async def _run(self, source: Source, params: Sequence[object]) -> Result:
-        """One statement, in whatever transaction there is."""
+        """Run one statement in the current transaction, if any."""
         block, result, began_us = self.transactions.current, None, self.services.wall_us()
         try:
             if block is not None and block.failed:
@@ -189,7 +190,7 @@ class Session:
         )
 
     async def _run_in(self, block: Block | None, source: Source, params: Sequence[object]) -> Result:
-        """In `block`, or in a transaction of its own."""
+        """Run a statement in `block`, or in a transaction of its own."""
         read_only: bool | None = self.services.plans.get(source.text)
         if read_only is None:
             node = self.planner.node(source)
@@ -203,13 +204,13 @@ class Session:
         return await self.transactions.autocommit(lambda own: self.runner.run(own, source, params))
 
     async def run_inner(self, source: Source, params: Sequence[object], block: Block | None) -> Result:
-        """A statement inside another one (EXECUTE, EXPLAIN ANALYZE). In a block only what is planned can be one."""
+        """Run a nested statement (EXECUTE, EXPLAIN ANALYZE). In a block, it must be a query or DML."""
         if block is not None:
             return await self.runner.run(block, source, params)
         return await self._run_in(None, source, params)
 
     async def run_text(self, sql: str, block: Block | None) -> Result:
-        """A statement of the session's own."""
+        """Run an internal statement and discard its notices."""
         source = make_source(self.services, sql, lift=False)
         node = self.planner.node(source)
         told = len(self.notices)
@@ -227,9 +228,9 @@ class Session:
     # --- the simple protocol
 
     async def simple(self, sql: str) -> AsyncGenerator[Result, None]:
-        """The simple protocol: one statement, or several in one transaction. A transaction that extended messages
-        without a Sync left open ends with it, as in PostgreSQL: nobody would know of it any more. Whoever leaves it
-        before its end closes it, which rolls back."""
+        """Run a simple query: one statement, or several in one transaction. As in PostgreSQL, this also ends a
+        transaction that extended messages left open without a Sync. A caller that stops early must close the generator,
+        which rolls back."""
         transactions = self.transactions
         self.presence.query = sql
         try:
@@ -257,8 +258,8 @@ class Session:
                 self.queries.end()
 
     async def _last(self, source: Source) -> Result:
-        """The last statement of a string: the implicit transaction is committed before its result is given, or as the
-        end of its COPY, so that the client never hears of a success that is not one."""
+        """Run the last statement of a query string. The implicit transaction commits before the result is returned, or
+        at the end of its COPY, so that the client never sees a false success."""
         result = await self._run(source, ())
         if self.transactions.in_batch:
             goes_on = result.copy or result.rest
@@ -276,8 +277,8 @@ class Session:
     async def _script(
         self, sql: str, statements: list[ast.Statement], since_s: float
     ) -> AsyncIterator[Result]:
-        """Several statements: one implicit transaction, unless they open and close one themselves. The time of the
-        first counts from `since_s`, as for `Guard.run`."""
+        """Run several statements in one implicit transaction, unless they control transactions themselves. The first
+        statement's time counts from `since_s`, as for `Guard.run`."""
         for node in statements:
             source = Source(sql[node.pos - 1 : node.end], node=node, offset=0)
             control = isinstance(node, ast.Begin | ast.Commit | ast.Rollback)
@@ -288,7 +289,7 @@ class Session:
             since_s = 0.0
 
     async def _in_turn(self, source: Source, *, last: bool) -> Result:
-        """One of many statements; the node's other work, and a cancel, come in between."""
+        """Run one statement of a script, after yielding to the node's other work and to cancel requests."""
         await asyncio.sleep(0)
         return await (self._last(source) if last else self._run(source, ()))
 
@@ -350,7 +351,7 @@ class Session:
         return self.context.looking(self.transactions.current)
 
     def bind(self, portal: str, prepared_name: str, params: Sequence[object] = ()) -> Portal:
-        """A portal over a prepared statement, with parameters in internal representation."""
+        """Create a portal over a prepared statement, with parameters in internal representation."""
         prepared = self.prepared.by_message.get(prepared_name)
         if prepared is None:
             named = f'prepared statement "{prepared_name}" does not exist'
@@ -375,8 +376,8 @@ class Session:
         return self.queries.cursors.get(name)
 
     async def run_portal(self, portal: str, max_rows: int = 0, *, final: bool = False) -> Result:
-        """Run or go on with a portal. `final`: a Sync follows at once, so that what nothing came before may commit,
-        and be retried, right here. Anything else is a part of the batch's transaction."""
+        """Run or resume a portal. `final` means that a Sync follows at once, so a statement that is alone in its batch
+        can commit and be retried here. Any other statement joins the batch's transaction."""
         found = self.queries.portals.get(portal)
         if found is None and portal in self.queries.cursors:
             return await self.guard.run(self._run_cursor(portal, max_rows))
@@ -427,10 +428,10 @@ class Session:
         return result
 
     async def _read_first(self, portal: Portal, query: ast.Query, max_rows: int) -> Result:
-        """The first rows of a query that keeps running between calls."""
+        """Return the first rows of a query that stays open between calls."""
         try:
             block = self.transactions.current
-            if block is None:  # a Sync follows: what locks nothing needs no transaction
+            if block is None:  # a Sync follows, so a query without locks needs no transaction
                 if query.locking or self.services.plans.get(portal.prepared.source.text) is False:
                     block = self.transactions.open_implicit()
                 else:
@@ -457,7 +458,7 @@ class Session:
         self.queries.close_portal(name)
 
     async def sync(self) -> None:
-        """The end of an extended batch: commits its implicit transaction, if no message of the batch has failed."""
+        """End an extended batch, and commit its implicit transaction if no message has failed."""
         transactions = self.transactions
         try:
             if transactions.current is not None and not transactions.in_block:

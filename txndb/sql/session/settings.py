@@ -1,4 +1,4 @@
-"""Session parameters: SET, SHOW, RESET. Names as PostgreSQL's; what is fixed there by the server is read-only here."""
+"""Session parameters for SET, SHOW and RESET, named as in PostgreSQL. Its server-level parameters are read-only."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def _float_digits(name: str, value: str) -> str:
 
 
 def _only(*supported: str) -> Callable[[str, str], str]:
-    """A parameter of which these values are supported."""
+    """Return a parser that accepts only these values."""
 
     def read(name: str, value: str) -> str:
         if value.lower() not in supported:
@@ -69,7 +69,7 @@ def _only(*supported: str) -> Callable[[str, str], str]:
 
 
 def _duration(name: str, value: str) -> str:
-    """Milliseconds, from a number of any form with or without a unit, rounded as PostgreSQL does."""
+    """Parse a number, with or without a unit, into milliseconds, rounding as PostgreSQL does."""
     found = _DURATION.match(value)
     unit = (found[2] or "ms") if found is not None else ""
     if found is None or unit not in _UNIT_MS:
@@ -87,7 +87,7 @@ def _duration(name: str, value: str) -> str:
 
 
 def duration_text(milliseconds: int) -> str:
-    """As SHOW prints it: with the largest whole unit."""
+    """Format a duration as SHOW does, with the largest whole unit."""
     if milliseconds == 0:
         return "0"
     for unit in ("d", "h", "min", "s"):
@@ -101,7 +101,7 @@ _HOURS: Final = re.compile(r"\s*[+-]?(\d+(\.\d*)?|\.\d+)\s*\Z", re.ASCII)
 
 
 def _zone(name: str, value: str) -> str:
-    if _HOURS.match(value):  # a number is of hours east, unlike the offset in a zone's name
+    if _HOURS.match(value):  # a number means hours east, unlike the offset in a zone's name
         seconds = round(float(value) * 3600)
         if abs(seconds) <= 168 * 3600:
             return fixed_zone(seconds).name
@@ -128,7 +128,7 @@ _DATE_ORDERS: Final = {
 
 
 def _date_style(value: str, before: str) -> str:
-    """A style and an order; what is not named stays."""
+    """Parse a date style and field order. A part that is not given keeps its value from `before`."""
     given = {word.strip().lower() for word in value.split(",")}
     styles = {_DATE_STYLES[word] for word in given if word in _DATE_STYLES}
     orders = {_DATE_ORDERS[word] for word in given if word in _DATE_ORDERS}
@@ -144,7 +144,7 @@ MESSAGE_LEVELS: Final = {
         ("debug5", "debug4", "debug3", "debug2", "debug1", "log", "info", "notice", "warning", "error")
     )
 }
-"""From the least to the most urgent; `info` is sent always."""
+"""Message levels from least to most severe. `info` is always sent."""
 
 
 def _level(name: str, value: str) -> str:
@@ -270,14 +270,14 @@ _PLANNER: Final = (
     Parameter("temp_buffers", "8MB"),
     Parameter("vacuum_cost_delay", "0", _duration),
 )
-"""What programs set to guide PostgreSQL's planner: taken, for no answer depends on it, and without effect."""
+"""PostgreSQL's planner parameters. They are accepted but have no effect, because no result depends on them."""
 
 PARAMETERS: Final = {p.name.lower(): p for p in (*_LIST, *_PLANNER)}
 _DURATIONS: Final = frozenset(name for name, p in PARAMETERS.items() if p.read is _duration)
 ROLE: Final = "role"
 AUTHORIZATION: Final = "session_authorization"
 GUARDED: Final = (ROLE, AUTHORIZATION, "session_replication_role")
-"""Not everybody may set these."""
+"""The parameters that need a permission check."""
 
 
 class Settings:
@@ -287,12 +287,12 @@ class Settings:
         self.values: dict[str, str] = {}
         self.defaults: dict[str, str] = dict(overrides)
         self.replaced: dict[str, str | None] = {}
-        """What SET LOCAL replaced, put back at the end of the transaction."""
+        """The values that SET LOCAL replaced, which are restored at the end of the transaction."""
         self.permit: Callable[[str, str | None], None] = lambda key, value: None
-        """Raises unless the session may set one that is `GUARDED`."""
+        """Raises unless the session may set a `GUARDED` parameter."""
 
     def get(self, name: str) -> str:
-        """The value; 42704 for a parameter that does not exist."""
+        """Return a parameter's value, or raise 42704 if it does not exist."""
         key = name.lower()
         value = self.values.get(key)
         if value is not None:
@@ -305,12 +305,12 @@ class Settings:
         return found.default
 
     def show(self, name: str) -> str:
-        """As SHOW prints it."""
+        """Return a parameter's value as SHOW prints it."""
         value = self.get(name)
         return duration_text(int(value)) if name.lower() in _DURATIONS else value
 
     def check(self, name: str, value: str) -> str:
-        """The value as it would be kept; raises what SET would."""
+        """Validate and normalize a value, raising the errors that SET would."""
         key = name.lower()
         found = PARAMETERS.get(key)
         if found is None:
@@ -326,7 +326,7 @@ class Settings:
         return found.read(found.name, value)
 
     def styles(self) -> Styles:
-        """How values are written."""
+        """Return the output formats for values."""
         date, order = self.get("datestyle").split(", ")
         digits = int(self.get("extra_float_digits"))
         return Styles(date, order, self.get("intervalstyle"), self.get("bytea_output"), min(digits, 1))
@@ -344,7 +344,7 @@ class Settings:
             self.values[key] = self.check(name, value)
 
     def set_for(self, name: str, value: str | None, *, local: bool) -> None:
-        """`set`, for the transaction alone (SET LOCAL) or for the session."""
+        """Set a parameter for the transaction (SET LOCAL) or for the session."""
         key = name.lower()
         before = self.values.get(key)
         self.set(name, value)
@@ -356,7 +356,7 @@ class Settings:
             self.set_for(ROLE, None if value is None else "none", local=local)
 
     def put_back(self, key: str, value: str | None, *, local: bool) -> None:
-        """What it was before a function's SET clause."""
+        """Restore the value from before a function's SET clause."""
         self.values.pop(key, None)
         if value is not None:
             self.values[key] = value
@@ -364,7 +364,7 @@ class Settings:
             self.replaced.pop(key, None)
 
     def end_local(self) -> None:
-        """The transaction is over: what SET LOCAL replaced is back."""
+        """Restore the values that SET LOCAL replaced, at the end of the transaction."""
         for key, value in self.replaced.items():
             if value is None:
                 self.values.pop(key, None)
@@ -373,12 +373,12 @@ class Settings:
         self.replaced = {}
 
     def reset_all(self) -> None:
-        """RESET ALL, which leaves the session who it is."""
+        """Run RESET ALL, which preserves the role and the session authorization."""
         self.values = {key: value for key, value in self.values.items() if key in (ROLE, AUTHORIZATION)}
         self.replaced = {key: value for key, value in self.replaced.items() if key in (ROLE, AUTHORIZATION)}
 
     def reported(self) -> dict[str, str]:
-        """The parameters that clients are told about, by display name."""
+        """Return the parameters that are reported to the client, by display name."""
         return {p.name: self.get(p.name) for p in _LIST if p.reported}
 
     def all(self) -> list[tuple[str, str]]:

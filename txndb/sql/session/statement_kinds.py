@@ -1,4 +1,4 @@
-"""Kinds of statements, told by their syntax alone."""
+"""Classification of statements by syntax alone."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
 
 PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete, ast.Merge)
-"""Queries and data changes. All others are utility statements."""
+"""Queries and DML. All others are utility statements."""
 
 _NEED_NO_TRANSACTION: Final = (
     ast.Begin,
@@ -23,7 +23,7 @@ _NEED_NO_TRANSACTION: Final = (
 
 
 def runs_alone(node: ast.Statement) -> str:
-    """The words for what runs on its own only, outside a block; "" for all else."""
+    """Return the command name of a statement that cannot run in a transaction block, or "" for any other."""
     match node:
         case ast.Vacuum():
             return "VACUUM"
@@ -43,5 +43,6 @@ def runs_alone(node: ast.Statement) -> str:
 
 
 def stands_apart(node: ast.Statement) -> bool:
-    """Whether a batch that begins with it has no transaction yet: it controls them, needs a block, or runs alone."""
+    """Return whether a statement opens no implicit transaction: it controls transactions, needs a block, or runs
+    alone."""
     return isinstance(node, _NEED_NO_TRANSACTION) or bool(runs_alone(node))

@@ -1,4 +1,4 @@
-"""How often and how long a node's statements have run: until their first rows, or until a COPY begins."""
+"""Per-node statement statistics. A duration runs until the first rows, or until a COPY begins."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ KINDS_MAX: Final = 500
 TEXT_CHARS: Final = 2000
 TRACES_KEPT: Final = 20
 BOUNDS_US: Final = tuple(round(20 * 1.25**step) for step in range(86))
-"""Of the durations that are counted together: from 20 µs to an hour."""
+"""The bucket boundaries of the duration histogram, from 20 µs to an hour."""
 
 
 class Tally(msgspec.Struct):
-    """Of the statements of one text."""
+    """The statistics of one statement text."""
 
     calls: int = 0
     failures: int = 0
@@ -31,11 +31,11 @@ class Tally(msgspec.Struct):
 
 
 class Statements:
-    """One node's."""
+    """The statement statistics of one node."""
 
     def __init__(self, slow_us: int) -> None:
         self.by_text: dict[str, Tally] = {}
-        """Without constants."""
+        """Statistics by statement text, with constants removed."""
         self._as_sent: dict[str, Tally] = {}
         self.durations = [0] * (len(BOUNDS_US) + 1)
         self.traces: deque[StatementTrace] = deque(maxlen=TRACES_KEPT)
@@ -44,7 +44,7 @@ class Statements:
         self._total_us = self._failures = self._slow = 0
 
     def count(self, text: str, plan: Plan | None, spent_us: int, failed: bool) -> None:
-        """One has ended."""
+        """Record a finished statement."""
         if len(text) > TEXT_CHARS:
             text, plan = text[:TEXT_CHARS] + "…", None
         tally = self._as_sent.get(text) or self._new(text)

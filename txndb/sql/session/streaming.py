@@ -1,13 +1,13 @@
-"""Long answers: rows that go to the client as they are read, at its pace, instead of all at once from memory.
+"""Streamed results: rows go to the client as they are read, at its pace, instead of being buffered in full.
 
-The first rows are gathered up to `GATHERED_BYTES`. A query that ends before has a short answer, which costs nothing
-more. Of a longer one the rest is read while the client takes it.
+The first rows are buffered, up to `GATHERED_BYTES`. A query that ends sooner is not streamed and has no extra cost.
+Otherwise the remaining rows are read while the client consumes them.
 
 Invariants:
-1. While rows are gathered nothing was sent, so that the query may yet be begun again in the server (rule K6); an error
-   after that is the client's, 40001 too.
-2. Inside a read-write transaction all its locks stood when the rows of a piece had been read (rule K4).
-3. A snapshot of the answer's own is given back when the answer ends, and with the session at the latest.
+1. Nothing is sent while the first rows are buffered, so the server can still retry the query (rule K6). Later errors go
+   to the client, including 40001.
+2. In a read-write transaction, all locks are confirmed after each batch has been read (rule K4).
+3. A snapshot that the result owns is released when the result ends, or at the latest with the session.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from txndb.sql.session.guard import Guard
 from txndb.sql.session.transactions import Transactions
 
 GATHERED_BYTES: Final = 4 * 1024 * 1024
-"""Roughly what the rows read before the first one is sent take in memory."""
+"""The approximate memory for rows that are buffered before the first one is sent."""
 
 
 class StreamingResult:
-    """What is left of a query's rows after the first ones."""
+    """A query's result, whose rows after the first buffer are streamed."""
 
     def __init__(
         self, block: Block, stream: AsyncIterator[Rows], guard: Guard, transactions: Transactions
@@ -36,9 +36,9 @@ class StreamingResult:
         self.block = block
         self.first: Rows = []
         self.tag = ""
-        """The command tag; right after the last row."""
+        """The command tag, which is valid after the last row."""
         self.then: Callable[[], Awaitable[None]] | None = None
-        """What its end does last: commit the transaction that it is the last statement of."""
+        """A final step that commits the transaction if this is its last statement."""
         self._since_s = asyncio.get_running_loop().time()
         self._stream = stream
         self._guard = guard
@@ -47,11 +47,11 @@ class StreamingResult:
         self._count = 0
 
     async def gather(self) -> bool:
-        """Read the first rows; whether there may be more."""
+        """Buffer the first rows, and return whether there may be more."""
         size = 0
         last: Rows = []
         async for batch in self._stream:
-            if not last:  # mostly the only one
+            if not last:  # usually the only batch
                 self.first = last = batch
                 continue
             if not size:
@@ -71,7 +71,7 @@ class StreamingResult:
             await self.block.txn.check()
 
     def own_block(self) -> None:
-        """The snapshot is this answer's alone."""
+        """Take ownership of the snapshot, so that it ends with the stream."""
         self._own = True
         self._transactions.lend(self.block)
 
@@ -95,7 +95,7 @@ class StreamingResult:
         self.tag = f"SELECT {self._count}"
 
     async def close(self) -> None:
-        """Nothing more is asked of it."""
+        """Stop reading and release the stream."""
         if isinstance(self._stream, AsyncGenerator):
             await self._stream.aclose()
         if self._own:

@@ -2,8 +2,8 @@
 
 Invariants:
 1. ON COMMIT DROP and DELETE ROWS are a part of the transaction that commits.
-2. What a session leaves is dropped with it, or, where its node has died, when the next process of that node opens its
-   first session.
+2. A session's tables are dropped when it ends. If its node dies, they are dropped when the node's next process opens
+   its first session.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from txndb.sql.session.services import NODES_TOLD_APART, PROCESSES_MAX, SqlServi
 
 OnCommit = Literal["DROP", "DELETE ROWS"]
 RunIn = Callable[[str, Block | None], Awaitable[object]]
-"""Runs a statement in a transaction; None: in one of its own."""
+"""Runs a statement in the given transaction, or in its own for None."""
 
 
 class TemporaryTables:
-    """One session's."""
+    """The temporary tables of one session."""
 
     def __init__(self, info: SessionInfo, run: RunIn) -> None:
         self._info = info
         self._run = run
         self.on_commit: dict[str, OnCommit] = {}
-        """By the table's name."""
+        """The ON COMMIT action of each table, by name."""
 
     async def before_commit(self, block: Block) -> None:
-        """What the transaction does last."""
+        """Apply the ON COMMIT actions as the transaction's last step."""
         catalog = block.catalog
         schema = None if catalog is None else catalog.schema(self._info.temporary, self._info.database_id)
         if catalog is None or schema is None or block.read_only:
@@ -52,7 +52,7 @@ class TemporaryTables:
                 )
 
     async def drop(self) -> None:
-        """DISCARD TEMP, and the end of the session. Where the cluster cannot be reached they are left behind."""
+        """Drop all temporary tables, for DISCARD TEMP or at session end. They remain if the cluster is unreachable."""
         if self._info.temporary:
             with suppress(TxndbError), self._info.identity.acting_as(None, ROOT_ROLE_ID):
                 await self._run(f'DROP SCHEMA IF EXISTS "{self._info.temporary}" CASCADE', None)
@@ -63,7 +63,7 @@ _NAME: Final = re.compile(rf"{PREFIX}(\d+)_(\d+)\Z")
 
 
 def left_behind(services: SqlServices, catalog: Catalog, database_id: int) -> list[str]:
-    """The schemas of sessions that earlier processes of this node had in a database."""
+    """Return the temporary schemas that earlier processes of this node left in a database."""
     found = []
     for schema in catalog.schemas(database_id):
         if match := _NAME.match(schema.name):

@@ -1,15 +1,15 @@
 """How long a session may wait: PostgreSQL's timeouts, read from its settings.
 
-| setting | bounds | ends with |
+| setting | limits | ends with |
 |---|---|---|
-| `lock_timeout` | each wait for a lock; 0: the node's own bound | 55P03, the statement fails |
+| `lock_timeout` | each wait for a lock; 0: the node's own limit | 55P03, the statement fails |
 | `statement_timeout` | a statement, from its start to its end | 57014, the statement fails |
 | `transaction_timeout` | a transaction, running or idle | 25P04, the session ends |
-| `idle_in_transaction_session_timeout` | the client's silence inside a transaction | 25P03, the session ends |
-| `idle_session_timeout` | the client's silence outside one | 57P05, the session ends |
+| `idle_in_transaction_session_timeout` | idle time inside a transaction | 25P03, the session ends |
+| `idle_session_timeout` | idle time outside one | 57P05, the session ends |
 
-PostgreSQL 15 documentation, 20.11.1 "Statement Behavior" (`transaction_timeout`: 17). 0 is no bound. No timeout ends a
-commit once what decides was sent (rule M7): the statement's answer is the recorded outcome.
+PostgreSQL 15 documentation, 20.11.1 "Statement Behavior" (`transaction_timeout`: 17). 0 means no limit. No timeout ends
+a commit once its deciding request is sent (rule M7): the statement reports the recorded outcome.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from txndb.errors import LockTimeoutError, QueryCanceledError, RetryError, Sessi
 from txndb.sql.session.settings import Settings
 
 Bound = tuple[float, TxndbError]
-"""(seconds left, the error to end with)."""
+"""A timeout: the seconds left and the error to raise."""
 
 MS: Final = 1000
 
 
 class Waits:
-    """A session's timeouts: in seconds, but for the one that the key-value layer takes; 0: none."""
+    """A session's timeouts, in seconds except for `lock_us`, which the key-value layer takes. Zero means no limit."""
 
     __slots__ = (
         "bounds_silence",
@@ -48,7 +48,8 @@ class Waits:
         self.bounds_silence = bool(self.idle_s or self.idle_transaction_s or self.transaction_s)
 
     def running(self, statement_s: float, transaction_s: float) -> Bound | None:
-        """The first bound of a statement that has run for `statement_s`, in a transaction for `transaction_s`."""
+        """Return the earliest timeout of a statement that is `statement_s` old, in a transaction `transaction_s`
+        old."""
         found: Bound | None = None
         if self.statement_s:
             left_s = self.statement_s - statement_s
@@ -56,7 +57,7 @@ class Waits:
         return self._sooner(found, transaction_s)
 
     def idle(self, in_transaction: bool, transaction_s: float) -> Bound | None:
-        """The first bound of a client's silence that begins now."""
+        """Return the earliest timeout of an idle period that begins now."""
         if not in_transaction:
             if not self.idle_s:
                 return None
@@ -79,12 +80,12 @@ class Waits:
 
 
 class RetryDeadline:
-    """For how long a statement is tried again in the server: for `lock_wait_us` from now on (0: no bound)."""
+    """The deadline for retrying a statement in the server: `lock_wait_us` from now, or never for 0."""
 
     def __init__(self, lock_wait_us: int) -> None:
         self._until_s = asyncio.get_running_loop().time() + lock_wait_us / 1e6 if lock_wait_us else math.inf
 
     def must_last(self, lost: RetryError) -> None:
-        """`LockTimeoutError` where it has waited for long enough, with what it lost to last."""
+        """Raise `LockTimeoutError`, with the detail of the latest conflict, if the deadline has passed."""
         if asyncio.get_running_loop().time() >= self._until_s:
             raise LockTimeoutError(detail=lost.detail) from None

@@ -1,4 +1,4 @@
-"""The transactions of one session: the one that its statements run in, and what begins and ends with it.
+"""Transaction management for one session: the current transaction, and the state that begins and ends with it.
 
 | where | `current` | the session's `status` |
 |---|---|---|
@@ -31,34 +31,34 @@ ATTEMPTS_MAX: Final = 50
 
 
 class Transactions:
-    """One session's. Whatever SET changed is undone here, for it ends with its transaction unless that commits."""
+    """The transactions of one session. This class also undoes SET when a transaction does not commit."""
 
     def __init__(self, context: SessionContext, queries: OpenQueries) -> None:
         self.context = context
         self.queries = queries
         self.current: Block | None = None
         self.kept_age: Age | None = None
-        """Of a transaction that lost: the next BEGIN replays it (rule K3)."""
+        """The age of a transaction that lost a conflict. The next BEGIN reuses it for the retry (rule K3)."""
         self._lent: Block | None = None
-        """The transaction of the last COPY or long answer that had one of its own."""
+        """The transaction of the last COPY or streamed result that had one of its own."""
         self._committing: Block | None = None
         self.before_commit: Callable[[Block], Awaitable[None]] | None = None
-        """What a session with temporary tables does last in each transaction."""
+        """The last step of each transaction in a session with temporary tables."""
 
     @property
     def in_block(self) -> bool:
-        """Whether a BEGIN has not come to its end."""
+        """Whether an explicit transaction is open."""
         return self.current is not None and self.current.explicit
 
     @property
     def in_batch(self) -> bool:
-        """Whether there is an implicit one."""
+        """Whether an implicit transaction is open."""
         return self.current is not None and not self.current.explicit
 
     @property
     def is_sealed(self) -> bool:
-        """Whether what decides a commit was sent: from then on nothing cancels it, for the client learns the recorded
-        outcome (rule M7)."""
+        """Whether the deciding commit request was sent. Nothing cancels the commit after that, because the client must
+        learn the recorded outcome (rule M7)."""
         return self._committing is not None and self._committing.is_sealed
 
     # --- beginning
@@ -72,7 +72,7 @@ class Transactions:
         at: Timestamp | None = None,
         isolation: str | None = None,
     ) -> Block:
-        """A transaction under the session's settings; not `current` yet."""
+        """Create a transaction with the session's settings, without making it `current`."""
         if self.context.locks.tenure is not None:
             self.context.locks.must_hold()
         level = isolation or self.context.isolation
@@ -92,39 +92,37 @@ class Transactions:
         return block
 
     def open_implicit(self, age: Age | None = None) -> Block:
-        """The transaction that a batch or a string of statements shares."""
+        """Open the transaction that a batch or a query string shares."""
         block = self.current = self.new_block(read_only=self.context.reads_only, age=age)
         block.start_settings = dict(self.context.settings.values)
         return block
 
     def open_copy(self, *, read_only: bool) -> Block:
-        """The transaction of a COPY outside of any other. Data may stop coming in every way: it ends with the session
-        at the latest, or DDL would wait for it for ever (D2)."""
+        """Open the transaction of a standalone COPY. Its data may stop in many ways, so it ends with the session at the
+        latest; otherwise DDL would wait for it forever (D2)."""
         self._lent = self.new_block(read_only=read_only)
         return self._lent
 
     def lend(self, block: Block) -> None:
-        """`block` is that of an answer that the client takes at its pace: as with a COPY, it may never come to its
-        end."""
+        """Register the block of a streamed result, to end it with the session. Like a COPY, it may never finish."""
         self._lent = block
 
     # --- ending
 
     def leave(self, *, keep_settings: bool) -> Block:
-        """Take the current transaction out of the session, for the caller to commit it or roll it back. Its queries
-        end, and SET LOCAL."""
+        """Detach the current transaction for the caller to commit or roll back. This ends its queries and SET LOCAL."""
         block, self.current = self.current, None
         if block is None:
             raise InternalError("no transaction to end")
         self.queries.end()
-        if not (keep_settings and block.deferred.waiting):  # deferred triggers still go by them
+        if not (keep_settings and block.deferred.waiting):  # deferred triggers still use the settings
             self._end_local()
         if not keep_settings:
             self._restore_settings(block)
         return block
 
     def put_aside(self) -> None:
-        """A statement's own transaction was the current one while its functions ran: their cursors end."""
+        """Detach an autocommit transaction that was current while its functions ran, and drop their cursors."""
         self.current = None
         if self.queries.cursors:
             self.queries.cursors = {
@@ -132,7 +130,7 @@ class Transactions:
             }
 
     async def commit(self, block: Block) -> None:
-        """Commit one that is not current, or never was."""
+        """Commit a transaction that is not the current one."""
         self._committing = block
         try:
             if self.before_commit is not None or block.deferred.waiting:
@@ -156,18 +154,18 @@ class Transactions:
             self.context.take_settings()
 
     async def _last(self, block: Block) -> None:
-        """What a transaction does before it commits: temporary tables, and constraints deferred to the end."""
+        """Run the pre-commit steps: deferred constraints and the ON COMMIT actions of temporary tables."""
         await self._settle(block)
         if self.before_commit is not None:
             await self.before_commit(block)
             await self._settle(block)
 
     async def _settle(self, block: Block) -> None:
-        while block.deferred.waiting:  # a trigger may leave more
+        while block.deferred.waiting:  # a trigger may queue more
             await settle_deferred(self.context.exec_context(block, await block.current_catalog(), ()))
 
     async def commit_implicit(self) -> None:
-        """The end of a batch or string; an explicit transaction goes on."""
+        """Commit the implicit transaction at the end of a batch or query string. An explicit one stays open."""
         if self.in_batch:
             try:
                 await self.queries.keep_held()
@@ -178,12 +176,12 @@ class Transactions:
             self.kept_age = None
 
     async def drop_implicit(self) -> None:
-        """The batch or string has failed."""
+        """Roll back the implicit transaction of a failed batch or query string."""
         if self.in_batch:
             await self.leave(keep_settings=False).rollback()
 
     async def end(self) -> None:
-        """The session is over: roll back."""
+        """Roll back at the end of the session."""
         self.queries.end()
         await self.queries.close_cursors()
         for block in (self.current, self._lent):
@@ -192,15 +190,15 @@ class Transactions:
         self.current = self._lent = None
 
     async def failed(self, error: TxndbError) -> TxndbError:
-        """A statement failed in the current transaction, if any: the error to send, which may be that it lost (K4)."""
+        """Fail the current transaction, if any, and return the error to send, which may be a lost conflict (K4)."""
         if self.current is not None:
             error = await self.current.true_error(error)
             await self.fail(error)
         return error
 
     async def fail(self, error: TxndbError) -> None:
-        """The current transaction, if any, has failed, and holds nobody up any more. Its locks are not asked after: for
-        errors that say nothing of data."""
+        """Fail the current transaction, if any, so that it no longer blocks others. Its locks are not validated, so
+        this is for errors that reveal no data."""
         block = self.current
         if block is None:
             return
@@ -219,7 +217,7 @@ class Transactions:
     # --- settings
 
     def settings_changed(self) -> None:
-        """SET and its like: what runs from here on goes by the new values, waits of the current transaction too."""
+        """Apply changed settings to all that follows, including the current transaction's lock waits."""
         self.context.take_settings()
         if self.current is not None:
             self.current.limit_waits(self.context.waits.lock_us)
@@ -230,15 +228,15 @@ class Transactions:
             self.context.settings.values = dict(block.start_settings)
             self.context.take_settings()
 
-    # --- a statement outside any
+    # --- autocommit
 
     async def autocommit(self, work: Callable[[Block], Awaitable[T]], *, lock_wait_us: int = 0) -> T:
-        """Run `work` in a transaction of its own; again while that loses, its age kept, until it has waited for
-        `lock_wait_us` in all (0: no bound).
+        """Run `work` in its own transaction. After a lost conflict, retry with the same age until `lock_wait_us` has
+        passed in total (0: no limit).
 
-        Nothing of it was sent to the client, so that the server may do this by itself (rule K6). It is not `txn.run`: a
-        block has a catalogue lease as well, an error may come of a mixed view (K4), and what decides a commit must not
-        be interrupted (M7).
+        The client has received nothing yet, so the server can retry by itself (rule K6). This differs from `txn.run`: a
+        block also has a catalog lease, an error may stem from an inconsistent view (K4), and the deciding commit
+        request must not be interrupted (M7).
         """
         age: Age | None = None
         patience = RetryDeadline(lock_wait_us)
@@ -257,19 +255,19 @@ class Transactions:
                     await self.context.locks.take_back()
                 clear_frames(
                     error.__traceback__
-                )  # they hold what was read and changed, until a late collection
+                )  # the frames would hold the rows read and written until a late garbage collection
                 if attempt == ATTEMPTS_MAX - 1:
                     raise
         raise AssertionError("unreachable")
 
     async def once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:
-        """`work` in `block`, committed."""
+        """Run `work` in `block` and commit."""
         result = await self._or_nothing(block, work(block))
         await self.commit(block)
         return result
 
     async def _or_nothing(self, block: Block, work: Awaitable[T]) -> T:
-        """What `work` in `block` gives. If it fails all is rolled back; it may have seen a mixture (rule K4)."""
+        """Await `work`. If it fails, roll back and check whether it saw an inconsistent view (rule K4)."""
         try:
             return await work
         except TxndbError as error:

@@ -1,1 +1,1 @@
-"""Advisory locks over the whole cluster."""
+"""Cluster-wide advisory locks."""

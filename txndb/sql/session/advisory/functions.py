@@ -1,4 +1,4 @@
-"""The functions of advisory locks: pg_advisory_lock and its like."""
+"""The SQL functions for advisory locks, such as pg_advisory_lock."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _FUNCTIONS: Final[tuple[tuple[str, Act, bool, int], ...]] = (
 
 
 def _name(context: CatalogContext, numbers: tuple[int, ...]) -> bytes:
-    """A lock's: one number and two are different ones, and each database has its own."""
+    """Encode a lock's name. One-number and two-number keys are distinct, and each database has its own locks."""
     kind = len(numbers).to_bytes(1, "big")
     parts = [number.to_bytes(8, "big", signed=True) for number in (context.info.database_id, *numbers)]
     return kind + b"".join(parts)
@@ -48,7 +48,7 @@ def _free_all(context: CatalogContext) -> Any:
 
 
 def _sleep(context: CatalogContext, seconds: float) -> Any:
-    """pg_sleep: waits as for a lock, so that a cancel or a timeout ends it."""
+    """Run pg_sleep like a lock wait, so that a cancel or a timeout ends it."""
     wait(asyncio.sleep(max(seconds, 0.0)))
     return ""
 
@@ -58,7 +58,7 @@ def _sleep_for(context: CatalogContext, span: Interval) -> Any:
 
 
 def sleep_functions() -> list[CatalogFunction]:
-    """pg_sleep, pg_sleep_for."""
+    """Return pg_sleep and pg_sleep_for."""
     return [
         CatalogFunction("pg_sleep", (_FLOAT8,), _VOID, _sleep, volatile=True),
         CatalogFunction("pg_sleep_for", (1186,), _VOID, _sleep_for, volatile=True),
@@ -66,7 +66,7 @@ def sleep_functions() -> list[CatalogFunction]:
 
 
 def advisory_functions() -> list[CatalogFunction]:
-    """All of them, each for one number of 8 bytes and for two of 4."""
+    """Return the advisory lock functions, each for one bigint key and for two integer keys."""
     made = [CatalogFunction("pg_advisory_unlock_all", (), _VOID, _free_all, volatile=True)]
     for args in ((_INT8,), (_INT4, _INT4)):
         for shared in (False, True):

@@ -1,11 +1,11 @@
 """The advisory locks of one session.
 
 Invariants:
-1. A lock is in the cluster's rows from before the function that took it has answered until after it was given back as
-   often as it was taken, the transaction that took it has ended, or the session has.
-2. A transaction during which the session held a lock commits within that lock's tenure, even if the lock was released
-   before. A session whose locks others may have by now is ended.
-3. The client hears of a transaction's end only after its locks were given back, unless the cluster is unreachable.
+1. A lock is stored in the cluster from before the acquiring function returns until it has been released as often as it
+   was acquired, or the transaction that acquired it or the session has ended.
+2. A transaction during which the session held a lock commits within that lock's lease (`tenure`), even if the lock was
+   released earlier. A session is terminated if other sessions may have acquired its locks.
+3. The client learns of a transaction's end only after its locks were released, unless the cluster is unreachable.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from txndb.sql.session.advisory.table import Holder, LockTable, SessionHost, Ses
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 
 LOOK_AGAIN_S: Final = 1.0
-"""So long a wait lasts before it looks for what nobody tells: a holder that has died, or a deadlock."""
+"""How often a waiter polls for what no notification reports: a dead holder or a deadlock."""
 HELD_MAX: Final = 10_000
 
 
@@ -29,7 +29,7 @@ Act = Literal["take", "try", "free"]
 
 
 class Call(NamedTuple):
-    """What a function asks for."""
+    """A request from an advisory lock function."""
 
     act: Act
     name: bytes = b""
@@ -38,15 +38,15 @@ class Call(NamedTuple):
 
 
 class Services(Protocol):
-    """What it needs of the node."""
+    """The node services that advisory locks need."""
 
     @property
     def locks(self) -> LockTable:
-        """The rows."""
+        """The stored locks."""
 
     @property
     def notifications(self) -> Notifications:
-        """Who tells that a lock is free."""
+        """The channel that announces released locks."""
 
     @property
     def host(self) -> SessionHost:
@@ -54,7 +54,7 @@ class Services(Protocol):
 
 
 class Waiter:
-    """Is told that a lock is free."""
+    """A listener for the release of a lock."""
 
     def __init__(self) -> None:
         self.free = asyncio.Event()
@@ -73,40 +73,40 @@ class AdvisoryLocks:
         self._info = info
         self.warn: Callable[[str], None] = lambda text: None
         self._session: dict[tuple[bytes, bool], int] = {}
-        """How often each (name, shared) was taken until it is given back."""
+        """The count of unreleased session-level acquisitions of each (name, shared)."""
         self._transaction: dict[tuple[bytes, bool], None] = {}
         """The locks that the transaction holds, in the order in which it first took them."""
         self.tenure: SessionLease | None = None
-        """Under which it holds locks."""
+        """The lease under which the session holds its locks."""
         self._me: SessionId | None = None
         self._numbers: dict[tuple[bytes, bool], int] = {}
-        """Of the takings that are in the rows."""
+        """The acquisition number of each stored lock."""
         self.taken_by_statement: list[Call] = []
         """The session-level locks that the running statement has taken."""
         self._bounds_transaction = False
-        """Whether the open transaction still needs the tenure for its commit."""
+        """Whether the open transaction still needs the lease for its commit."""
         self.wanted: tuple[bytes, bool] | None = None
-        """What it waits for."""
+        """The lock that the session is waiting for."""
 
     def held(self) -> list[tuple[bytes, bool]]:
-        """(name, shared) of each."""
+        """Return (name, shared) for each held lock."""
         return list(self._numbers)
 
-    # --- what functions do
+    # --- function calls
 
     async def serve(self, call: Call) -> bool:
-        """Do what a function asks for."""
+        """Acquire or release a lock as `call` requests."""
         self.must_hold()
         return await (self._free(call) if call.act == "free" else self._take(call))
 
     async def take_back(self) -> None:
-        """The statement is run again from its beginning, which would take its locks once more."""
+        """Release the statement's session-level locks before a retry, which would acquire them again."""
         while self.taken_by_statement:
             call = self.taken_by_statement.pop()
             if (call.name, call.shared) in self._session:
                 await self._free(call)
 
-    # --- taking
+    # --- acquiring
 
     async def _take(self, call: Call) -> bool:
         held = call.name, call.shared
@@ -122,11 +122,11 @@ class AdvisoryLocks:
         else:
             self._session[held] = self._session.get(held, 0) + 1
             self.taken_by_statement.append(call)
-        self.must_hold()  # the tenure may have ended during the wait
+        self.must_hold()  # the lease may have ended during the wait
         return True
 
     async def _have(self, call: Call, lock_wait_us: int) -> bool:
-        """Whether it is in the rows now. Whatever ends this early leaves nothing there."""
+        """Store the lock and return whether it was acquired. An error or a cancel leaves nothing stored."""
         table = self._services.locks
         if self._me is None:
             self.tenure = await table.join()
@@ -148,7 +148,9 @@ class AdvisoryLocks:
             if waits:
                 self._services.host.spawn(table.forget_wait(me), "advisory locks")
             self._let_go()
-            if isinstance(error, LockTimeoutError | SqlError):  # it is out of the queue when its client hears
+            if isinstance(
+                error, LockTimeoutError | SqlError
+            ):  # leave the queue before the client sees the error
                 await asyncio.shield(leaving)
             raise
 
@@ -182,7 +184,7 @@ class AdvisoryLocks:
             self.wanted = None
             notifications.end(NO_DATABASE, call.name.hex(), waiter)
 
-    # --- giving back
+    # --- releasing
 
     async def _free(self, call: Call) -> bool:
         held = call.name, call.shared
@@ -201,7 +203,7 @@ class AdvisoryLocks:
         return True
 
     async def free_all(self) -> str:
-        """pg_advisory_unlock_all()."""
+        """Run pg_advisory_unlock_all()."""
         held = [one for one in self._session if one not in self._transaction]
         self._session.clear()
         if held:
@@ -210,7 +212,7 @@ class AdvisoryLocks:
         return ""
 
     def _keep_bound(self) -> None:
-        """A lock is released inside a transaction, whose commit must stay within the tenure."""
+        """Make the open transaction commit within the lease, although it is releasing a lock."""
         block = self._info.running
         if block is not None and block.txn is not None and block.lease is not None:
             block.locks, self._bounds_transaction = self, True
@@ -221,17 +223,17 @@ class AdvisoryLocks:
         return owed
 
     def _let_go(self) -> None:
-        """Without locks the session needs no tenure."""
+        """Give up the lease if the session no longer needs it."""
         if self._me is not None and not (self._session or self._transaction or self._bounds_transaction):
             self._me = self.tenure = None
             self._services.locks.leave()
 
     def mark(self) -> int:
-        """A mark among the transaction's locks."""
+        """Return a savepoint mark for the transaction's locks."""
         return len(self._transaction)
 
     def rollback_to(self, mark: int) -> Awaitable[Any] | None:
-        """Release the locks that the transaction has taken since. Returns what to await until they are free."""
+        """Release the locks that the transaction has taken since `mark`. Returns what to await until they are free."""
         undone = [self._transaction.popitem()[0] for _ in range(len(self._transaction) - mark)]
         held = [one for one in undone if one not in self._session]
         return self._give_back(held) if held else None
@@ -243,15 +245,15 @@ class AdvisoryLocks:
         return self.rollback_to(0)
 
     def close(self) -> None:
-        """The session is over."""
+        """Release all locks at the end of the session."""
         self._transaction.update(dict.fromkeys(self._session))
         self._session.clear()
         self.end_transaction()
 
-    # --- keeping
+    # --- lease expiry
 
     def must_hold(self) -> None:
-        """End the session if others may hold its locks by now."""
+        """Terminate the session if its lease has expired, because other sessions may now hold its locks."""
         if self.tenure is not None and self._services.locks.is_over(self.tenure):
             raise SessionTimeoutError(
                 "57P01",

@@ -1,19 +1,19 @@
-"""Where advisory locks are kept: rows of the cluster, changed by short transactions of their own.
+"""Storage for advisory locks: rows in the cluster, changed by separate short transactions.
 
 | row | holds |
 |---|---|
 | LOCKS + name | who holds the lock, and who waits for it |
-| TENURES + node | until when the sessions of that node hold what they hold |
+| TENURES + node | until when the locks of that node's sessions are valid |
 | WAITS + session | the lock that it waits for |
 
-A node whose sessions hold advisory locks renews its tenure every few seconds. What a node that has died held is free
-when its tenure is over, or when it has begun another one.
+A node whose sessions hold advisory locks renews its lease (its "tenure" row) every few seconds. A dead node's locks are
+free once its lease expires or it starts a new one.
 
 Invariants:
-1. A lock is exclusive, or shared by several: entries of a tenure that is over count for nothing.
-2. A tenure that somebody has found over stays so, whatever the clock of its node says, and whoever held a lock under it
-   commits nothing above its end (`SessionLease` is a `Validity`).
-3. Giving back takes out the taking that it is for, however late it comes.
+1. A lock is exclusive, or shared by several sessions. Entries under an expired lease are ignored.
+2. A lease that any node has found expired stays expired, whatever its own node's clock says. A session that held a lock
+   under it commits nothing after its end (`SessionLease` is a `Validity`).
+3. A release removes only the acquisition that it belongs to, however late it arrives.
 4. A lock without holders goes to the session that has waited longest. Others never wait for a session in the queue
    that could not take the lock at once, so the queue causes no deadlock.
 """
@@ -41,32 +41,32 @@ WAITS: Final = CLUSTER + b"advisory\0wait\0"
 TENURE_US: Final = 12_000_000
 RENEW_S: Final = 3.0
 JOINING_LEFT_US: Final = 8_000_000
-"""A tenure with less time left is renewed before it is used: nobody has renewed it while no lock was held."""
+"""A lease with less time left is renewed before use, because it is not renewed while no lock is held."""
 TRY_AGAIN_S: Final = 0.5
 WAY_MAX: Final = 100
-"""Locks looked at to find who waits for whom."""
+"""The most locks that deadlock detection visits."""
 
 _FOR_NOW: Final = (UnavailableError, OutcomeUnknownError, RetryError, DiskFullError)
-"""What does not last."""
+"""Transient errors."""
 
 
 class SessionHost(Protocol):
-    """The node."""
+    """The node that hosts the sessions."""
 
     @property
     def node(self) -> int:
-        """Its number."""
+        """The node's id."""
 
     @property
     def incarnation(self) -> int:
-        """The number of its process."""
+        """The incarnation number of the node's process."""
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        """Run in the background."""
+        """Run `work` in the background."""
 
 
 class SessionId(NamedTuple):
-    """One session of one tenure."""
+    """The identity of a session under one lease."""
 
     node: int
     tenure: int
@@ -79,22 +79,22 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
     session: SessionId
     shared: bool
     number: int = 0
-    """Of this taking: what is given back late takes no later one away."""
+    """The acquisition number, which stops a late release from removing a later acquisition."""
     incarnation: int = 0
-    """Of the node: numbers begin anew with it."""
+    """The node's incarnation. Acquisition numbers restart with each incarnation."""
 
 
 class LockRow(msgspec.Struct, frozen=True, array_like=True):
-    """One advisory lock. `wanted`: somebody waits, and is to be told when it is free."""
+    """One advisory lock. `wanted` means that a session is waiting and must be notified of the release."""
 
     holders: tuple[Holder, ...] = ()
     wanted: bool = False
     queue: tuple[Holder, ...] = ()
-    """The sessions that wait, the first first. Earlier releases ignore it, so it is kept from cluster version 4 on."""
+    """The waiting sessions, oldest first. Earlier releases ignore this field, so it is used from cluster version 4."""
 
 
 class TenureRow(msgspec.Struct, frozen=True, array_like=True):
-    """A node's tenure: its number, and the timestamp that it ends at."""
+    """A node's stored lease: its number and its expiration timestamp."""
 
     number: int
     end: Timestamp
@@ -106,12 +106,12 @@ _decode_tenure: Final = msgspec.msgpack.Decoder(TenureRow).decode
 
 
 def session_key(session: SessionId) -> bytes:
-    """Where it says what it waits for."""
+    """Return the key of the row that records which lock a session waits for."""
     return WAITS + b"".join(part.to_bytes(8, "big") for part in session)
 
 
 class SessionLease:
-    """A stretch of time in which this node's sessions hold what they hold; a `Validity` for their commits."""
+    """The period in which this node's sessions hold their locks. It is a `Validity` for their commits."""
 
     __slots__ = ("not_after", "not_before", "number")
 
@@ -122,7 +122,7 @@ class SessionLease:
 
 
 class CommitDeadline:
-    """The bounds of a commit: those of its catalogue lease, and of the locks its session holds."""
+    """The valid commit timestamps under both a catalog lease and the session's advisory lock lease."""
 
     __slots__ = ("_lease", "_tenure")
 
@@ -132,17 +132,17 @@ class CommitDeadline:
 
     @property
     def not_before(self) -> Timestamp:
-        """The lease's."""
+        """The start of the catalog lease."""
         return self._lease.not_before
 
     @property
     def not_after(self) -> Timestamp:
-        """Whichever ends first."""
+        """The end of the lease that expires first."""
         return min(self._lease.not_after, self._tenure.not_after)
 
 
 class LockTable:
-    """A node's door to the rows. `tell` wakes those who wait for a lock, on every node."""
+    """A node's access to the stored locks. `tell` wakes a lock's waiters on every node."""
 
     def __init__(
         self, kv: KV, host: SessionHost, wall_us: Callable[[], int], tell: Callable[[bytes], None]
@@ -154,23 +154,23 @@ class LockTable:
         self._tenure: SessionLease | None = None
         self._beginning = asyncio.Lock()
         self._users = 0
-        """Sessions that hold locks, or are about to."""
+        """The number of sessions that hold locks or are acquiring one."""
         self._unpaid: dict[int, list[tuple[bytes, int]]] = {}
-        """What was given back and may still be in the rows: names and numbers of takings."""
+        """Released locks that may still be stored, as (name, acquisition number)."""
         self._numbers = count(1)
         self._keeper: asyncio.Task[Any] | None = None
 
-    # --- tenures
+    # --- leases
 
     def is_over(self, tenure: SessionLease) -> bool:
-        """Whether others may hold by now what was held under it."""
+        """Return whether the lease has expired, so that other sessions may hold its locks."""
         return self._left_us(tenure) <= 0
 
     def _left_us(self, tenure: SessionLease) -> int:
         return physical_us(tenure.not_after) - self._wall_us()
 
     async def join(self) -> SessionLease:
-        """The node's tenure, for one more session; `leave` must follow."""
+        """Add a session to the node's lease and return the lease. The caller must call `leave` later."""
         self._users += 1
         try:
             async with self._beginning:
@@ -184,11 +184,11 @@ class LockTable:
         return self._tenure
 
     def leave(self) -> None:
-        """A session holds none any more."""
+        """Remove a session that no longer holds locks from the lease."""
         self._users -= 1
 
     async def _renewed(self, tenure: SessionLease | None) -> SessionLease:
-        """`tenure` with a later end, or a new one where it is None or over."""
+        """Extend `tenure`, or start a new lease if it is None or expired."""
         key = TENURES + self._host.node.to_bytes(4, "big")
 
         async def renew(txn: Txn) -> SessionLease:
@@ -209,14 +209,14 @@ class LockTable:
         return await run(self._kv, renew)
 
     async def _keep(self) -> None:
-        """Renew the tenure, and give back what could not be given back, while there is any use for it."""
+        """Renew the lease and retry failed releases while there are lock holders or pending releases."""
         while self._users or self._unpaid:
             await asyncio.sleep(TRY_AGAIN_S if self._unpaid else RENEW_S)
-            with suppress(*_FOR_NOW):  # again at the next turn; the tenure ends by itself
+            with suppress(*_FOR_NOW):  # retry in the next round; the lease expires by itself
                 await self.keep_up()
 
     async def keep_up(self) -> None:
-        """Renew the tenure, and give back what is still owed."""
+        """Renew the lease and retry pending releases."""
         if self._tenure is not None and not self.is_over(self._tenure):
             async with self._beginning:
                 self._tenure = await self._renewed(self._tenure)
@@ -226,13 +226,14 @@ class LockTable:
     # --- locks
 
     def new_number(self) -> int:
-        """For one taking."""
+        """Allocate an acquisition number."""
         return next(self._numbers)
 
     async def take(
         self, name: bytes, holder: Holder, *, waits: bool, waited: bool = False
     ) -> list[SessionId]:
-        """Take a lock, or learn who holds it. With `waits` it is noted that this session waits; `waited`: it was."""
+        """Acquire a lock, or return the sessions that block it. With `waits`, record that this session is waiting;
+        `waited` means that this is already recorded."""
         key, me = LOCKS + name, holder.session
 
         async def take(txn: Txn) -> list[SessionId]:
@@ -266,7 +267,8 @@ class LockTable:
         return await run(self._kv, take)
 
     async def _gone(self, txn: Txn, holders: Sequence[Holder]) -> list[Holder]:
-        """Those whose tenure is over. It is ended here, or a node whose clock is behind would yet renew it."""
+        """Return the holders whose lease has expired. Also end the lease, or a node with a slow clock could renew
+        it."""
         gone: list[Holder] = []
         for node in sorted({h.session.node for h in holders}):
             key = TENURES + node.to_bytes(4, "big")
@@ -281,12 +283,12 @@ class LockTable:
         return gone
 
     def give_back(self, taken: list[tuple[bytes, int]]) -> Awaitable[Any]:
-        """Take these out of the rows: names and numbers of takings. What cannot be done now is done later."""
+        """Release stored locks, given as (name, acquisition number). A release that fails now is retried later."""
         debt = self.new_number()
         self._unpaid[debt] = taken
 
         async def pay() -> None:
-            with suppress(*_FOR_NOW):  # the keeper does it
+            with suppress(*_FOR_NOW):  # `_keep` retries it
                 await self._pay(debt)
 
         return self._host.spawn(pay(), "giving back advisory locks")
@@ -326,7 +328,7 @@ class LockTable:
         return holder.session.node == self._host.node and holder.incarnation == self._host.incarnation
 
     async def forget_wait(self, session: SessionId) -> None:
-        """It gave up waiting."""
+        """Delete the wait record of a session that has stopped waiting."""
 
         async def forget(txn: Txn) -> None:
             txn.delete(session_key(session))
@@ -335,10 +337,10 @@ class LockTable:
         try:
             await run(self._kv, forget)
         except TxndbError:
-            return  # it says no more than that a session waits that holds nothing
+            return  # the stale record only names a waiter that holds nothing
 
     async def must_give_way(self, me: SessionId, in_the_way: Sequence[SessionId]) -> bool:
-        """Whether those in the way wait for `me`, and it is the one of them all that gives up: the last by number."""
+        """Return whether `me` is in a deadlock and is its victim, the session with the highest id in the cycle."""
         view = self._kv.snapshot()
         ways = [(session, me) for session in in_the_way]
         seen: set[SessionId] = set()

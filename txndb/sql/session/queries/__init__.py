@@ -1,1 +1,1 @@
-"""What a session keeps under names: prepared statements, portals, cursors."""
+"""A session's named objects: prepared statements, portals and cursors."""

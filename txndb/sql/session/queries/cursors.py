@@ -1,20 +1,20 @@
 """SQL cursors: DECLARE, FETCH, MOVE, CLOSE.
 
-A cursor is a query under way in its transaction, which FETCH reads further, and a place in its rows:
+A cursor is a running query in its transaction, which FETCH advances, and a position in its rows:
 
     0        1 … n          n + 1
     before   on a row       after the last
 
-Rows come from the store when a FETCH asks for them. A cursor declared SCROLL keeps those it has read; another one keeps
-the row it stands on and goes forward only (PostgreSQL lets some of its plans go backward, and says not to rely on it).
+Rows are read when a FETCH asks for them. A SCROLL cursor retains the rows it has read. Any other cursor retains only
+its current row and only moves forward (PostgreSQL lets some plans go backward, but says not to rely on it).
 
 Invariants:
 1. A cursor shows its transaction as it was at DECLARE: before the transaction writes, the rows still to come are read
    (`settle`), at most `CURSOR_ROWS_MAX` of them.
-2. A cursor ends with its transaction, or with the savepoint after which it was declared. One WITH HOLD has read all
-   its rows when that commits; declared outside a transaction it reads on at its own snapshot, which locks nothing.
+2. A cursor ends with its transaction, or with the savepoint after which it was declared. A WITH HOLD cursor reads all
+   its rows at the commit. If declared outside a transaction, it keeps reading at its own snapshot, without locks.
 
-Cursors and the protocol's portals share their names: Execute reads a cursor, and FETCH makes a portal one.
+Cursors and protocol portals share a namespace: Execute can read a cursor, and FETCH turns a portal into a cursor.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ Row = tuple[Any, ...]
 
 
 class Cursor:
-    """One cursor. `place` as in the picture; `rows[0]` is row number `first`, read and kept."""
+    """One cursor. `place` is its position, as in the diagram above, and `rows[0]` is row number `first`."""
 
     __slots__ = (
         "binary",
@@ -69,9 +69,9 @@ class Cursor:
         self.hold = hold
         """Whether it outlives the commit of its transaction."""
         self.kept = False
-        """Whether that is over."""
+        """Whether the cursor has outlived its transaction."""
         self.broken = False
-        """Its query failed or was interrupted: only CLOSE is left."""
+        """Whether the query failed or was interrupted, so that only CLOSE is allowed."""
         self.binary = False
         """Whether rows travel in binary where the client cannot choose."""
         self.text = ""
@@ -86,7 +86,7 @@ class Cursor:
         return self.first + len(self.rows) - 1
 
     async def fetch(self, node: ast.FetchCursor) -> list[Row]:
-        """The rows a FETCH or MOVE passes, in its direction; 55000 for a direction this cursor cannot go."""
+        """Return the rows that a FETCH or MOVE passes, in order. Raise 55000 for a direction that is not allowed."""
         count = node.count
         match node.direction:
             case "NEXT":
@@ -141,7 +141,7 @@ class Cursor:
         return self._current() if by == 0 else await self._to(max(self.place + by, 0))
 
     async def _to(self, row: int) -> list[Row]:
-        """Stand on a row, given by its number."""
+        """Move to the row with this number."""
         await self._read(row)
         self.place = min(row, self.read_count + 1)
         passed = self._current()
@@ -167,7 +167,7 @@ class Cursor:
             self.first = self.place
 
     async def _read(self, until: int | None) -> None:
-        """Read on to row number `until` (None: all)."""
+        """Read up to row number `until`, or all rows for None."""
         while self.stream is not None and (until is None or self.read_count < until):
             try:
                 self.rows += await anext(self.stream)
@@ -176,7 +176,9 @@ class Cursor:
                 self.stream = None
                 self.block.check_lease()
             except BaseException:
-                self.broken = True  # whatever stopped the query ended it: it would seem to have no more rows
+                self.broken = (
+                    True  # the error ended the query, which would otherwise seem to have no more rows
+                )
                 raise
             if len(self.rows) > CURSOR_ROWS_MAX:
                 raise sql_error(
@@ -184,11 +186,11 @@ class Cursor:
                 )
 
     async def settle(self) -> None:
-        """Read what is left: the transaction is about to write (invariant 1)."""
+        """Materialize the remaining rows before the transaction writes (invariant 1)."""
         await self._read(None)
 
     async def keep(self) -> None:
-        """Its transaction is about to commit."""
+        """Materialize a WITH HOLD cursor before its transaction commits."""
         await self._read(None)
         self.kept, self.depth = True, 0
 
@@ -198,11 +200,11 @@ class Cursor:
         if isinstance(stream, AsyncGenerator):
             await stream.aclose()
         if self.kept and stream is not None:
-            self.block.release()  # of its own
+            self.block.release()  # the cursor owns this snapshot
 
 
 def must_be_supported(node: ast.DeclareCursor) -> None:
-    """0A000 for the kinds of cursors that are not there."""
+    """Raise 0A000 for unsupported kinds of cursors."""
     if node.hold and node.query.locking:
         strength = node.query.locking[0].strength
         raise sql_error(
@@ -213,7 +215,7 @@ def must_be_supported(node: ast.DeclareCursor) -> None:
 
 
 def find(cursors: dict[str, Cursor], name: str) -> Cursor:
-    """A cursor by its name; 34000 without, 55000 for one whose query failed."""
+    """Return a cursor by name. Raise 34000 if there is none, and 55000 if its query failed."""
     found = cursors.get(name)
     if found is None:
         raise sql_error("34000", f'cursor "{name}" does not exist')
@@ -223,7 +225,7 @@ def find(cursors: dict[str, Cursor], name: str) -> Cursor:
 
 
 async def run_fetch(cursors: dict[str, Cursor], node: ast.FetchCursor) -> Result:
-    """FETCH or MOVE."""
+    """Run FETCH or MOVE."""
     cursor = find(cursors, node.name)
     try:
         rows = await cursor.fetch(node)
@@ -236,14 +238,14 @@ async def run_fetch(cursors: dict[str, Cursor], node: ast.FetchCursor) -> Result
 
 
 async def run_execute(cursors: dict[str, Cursor], name: str, max_rows: int) -> Result:
-    """The protocol's Execute; 0: all rows."""
+    """Run the protocol's Execute on a cursor. A `max_rows` of 0 means all rows."""
     result = await run_fetch(cursors, ast.FetchCursor(name=name, direction="FORWARD", count=max_rows or None))
     count = len(result.rows)
     return Result(f"SELECT {count}", result.columns, result.rows, 0 < max_rows == count)
 
 
 async def close(cursors: dict[str, Cursor], name: str) -> None:
-    """CLOSE of one."""
+    """Close one cursor."""
     found = cursors.pop(name, None)
     if found is None:
         raise sql_error("34000", f'cursor "{name}" does not exist')
@@ -251,7 +253,7 @@ async def close(cursors: dict[str, Cursor], name: str) -> None:
 
 
 async def materialize_all(cursors: dict[str, Cursor]) -> None:
-    """Before a transaction writes."""
+    """Materialize the open cursors before a transaction writes."""
     for cursor in cursors.values():
         if not cursor.broken and not cursor.kept:
             await cursor.settle()

@@ -13,7 +13,7 @@ Q = TypeVar("Q", Portal, Cursor)
 
 
 class OpenQueries:
-    """Portals and cursors. They end with their transaction, but for cursors WITH HOLD."""
+    """Portals and cursors. They end with their transaction, except for cursors WITH HOLD."""
 
     def __init__(self) -> None:
         self.portals: dict[str, Portal] = {}
@@ -34,43 +34,43 @@ class OpenQueries:
             portal.release()
 
     def rows(self) -> Iterator[tuple[str, str, bool, bool, bool, int]]:
-        """Those of pg_cursors."""
+        """Yield the rows of pg_cursors."""
         for name, cursor in self.cursors.items():
             yield name, cursor.text, cursor.hold, cursor.binary, cursor.scroll, cursor.made_us
         for name, portal in self.portals.items():
             yield name, portal.prepared.source.text, False, False, False, portal.prepared.made_us
 
     def end(self) -> None:
-        """The transaction is over."""
+        """Drop the portals and cursors that end with the transaction."""
         for name in list(self.portals):
             self.close_portal(name)
         self.cursors = {name: cursor for name, cursor in self.cursors.items() if cursor.kept}
 
     async def keep_held(self) -> None:
-        """The transaction is about to commit."""
+        """Materialize WITH HOLD cursors before the transaction commits."""
         for cursor in self.cursors.values():
             if cursor.hold and not cursor.kept and not cursor.broken:
                 await cursor.keep()
 
     async def close_cursors(self) -> None:
-        """Nobody asks for them any more."""
+        """Close all cursors."""
         while self.cursors:
             await self.cursors.popitem()[1].close()
 
     async def settle(self, block: Block) -> None:
-        """Before `block` writes: what is half read in it goes on to show it as it was."""
+        """Materialize partly read queries before `block` writes, so that they do not see the write."""
         await materialize_all(self.cursors)
         await materialize_in(self.portals.values(), block)
 
     def keep_released(self, depth: int) -> None:
-        """RELEASE: what began after the savepoint is the outer level's."""
+        """Move queries opened after a released savepoint to the enclosing level."""
         for cursor in self.cursors.values():
             cursor.depth = min(cursor.depth, depth)
         for portal in self.portals.values():
             portal.depth = min(portal.depth, depth)
 
     async def drop_after(self, depth: int) -> None:
-        """ROLLBACK TO: what began when more than `depth` savepoints were open is gone."""
+        """Close the queries opened under more than `depth` savepoints, for ROLLBACK TO."""
         await _drop_after(self.cursors, depth)
         await _drop_after(self.portals, depth)
 

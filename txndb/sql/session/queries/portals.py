@@ -51,19 +51,19 @@ class Portal:
         self.buffer: list[Any] = []
         self.given = 0
         self.last: list[Any] = []
-        """The row that it stands on, which is number `given`; none before the first and after the last."""
+        """The current row, which is number `given`. The list is empty before the first row and after the last."""
         self.done = False
         self.readable = False
         """Whether its query runs, or has run to its end and left rows."""
         self.block: Block | None = None
         self.own_block = False
-        """Whether it is a snapshot for this query alone, to be released with it."""
+        """Whether `block` is a snapshot for this query alone, to be released with it."""
         self.depth = depth
         """How many savepoints were open when it was bound."""
         self._rows_ahead = 1
-        """The rows that are read beyond those asked for, to know whether there are more. None with side effects."""
+        """How many rows to read ahead to learn whether there are more. It is 0 for a query with side effects."""
         self.tag = "SELECT 0"
-        """Its command tag, but for the count."""
+        """The command tag, whose row count is replaced in each result."""
 
     def begin(
         self,
@@ -73,17 +73,17 @@ class Portal:
         *,
         has_effects: bool,
     ) -> None:
-        """Its query runs in `block`."""
+        """Start the portal's query in `block`."""
         self._rows_ahead = 0 if has_effects else 1
         self.block, self.columns, self.stream, self.readable = block, columns, stream, True
 
     def hold(self, result: Result) -> None:
-        """It has run to its end; these are its rows."""
+        """Store the rows of a statement that has run to completion."""
         self.tag, self.columns, self.buffer = result.tag, result.columns, result.rows
         self.done = self.readable = True
 
     def _fail(self) -> None:
-        """The query is over, not at its end."""
+        """Mark the query as ended early."""
         self.stream, self.done, self.readable, self.buffer = None, True, False, []
 
     async def read(self, max_rows: int) -> None:
@@ -92,7 +92,7 @@ class Portal:
             while not self.done and (not max_rows or len(self.buffer) < max_rows + self._rows_ahead):
                 assert self.stream is not None and self.block is not None
                 batch = await anext(self.stream, None)
-                self.block.check_lease()  # that there is no row is an answer too
+                self.block.check_lease()  # the absence of rows must be validated too
                 if batch is None:
                     self.done = True
                     self.release()
@@ -104,7 +104,7 @@ class Portal:
             raise
 
     def answer(self, max_rows: int) -> Result:
-        """The next of the rows that were read."""
+        """Return the next buffered rows."""
         count = max_rows or len(self.buffer)
         rows, self.buffer = self.buffer[:count], self.buffer[count:]
         self.given += len(rows)
@@ -114,7 +114,7 @@ class Portal:
         return Result(tag, self.columns, rows, bool(self.buffer) or not self.done)
 
     def as_cursor(self, block: Block) -> Cursor:
-        """A cursor that goes on where it stands."""
+        """Return a cursor that continues from the portal's position."""
         made = Cursor(block, None if self.done else self.stream, self.columns or (), scroll=False)
         made.depth, made.broken = self.depth, not self.readable
         made.text, made.made_us = self.prepared.source.text, self.prepared.made_us
@@ -124,13 +124,13 @@ class Portal:
         return made
 
     def release(self) -> None:
-        """Give back the snapshot that was taken for it, if any; a transaction ends by itself."""
+        """Release the portal's own snapshot, if any. A transaction is ended elsewhere."""
         if self.own_block and self.block is not None:
             self.block.release()
 
     async def settle(self) -> None:
-        """Read what is left: its transaction is about to write (invariant 1). An error of the query is not the write's:
-        it is given when the client comes to it, if ever."""
+        """Materialize the remaining rows before the transaction writes (invariant 1). An error in the query does not
+        fail the write; it is raised if the client reads that far."""
         stream, block = self.stream, self.block
         if stream is None or block is None or self.done:
             return
@@ -161,13 +161,13 @@ class Portal:
 
 
 async def _failing(error: SqlError) -> AsyncIterator[list[Any]]:
-    """What is left of a query that fails there."""
+    """Return a stream that raises a deferred error."""
     yield []
     raise error
 
 
 async def materialize_in(portals: Iterable[Portal], block: Block) -> None:
-    """Before `block` writes."""
+    """Materialize the portals of `block` before it writes."""
     for portal in portals:
         if portal.block is block:
             await portal.settle()

@@ -19,7 +19,7 @@ class PreparedStatement:
     def __init__(self, name: str, source: Source) -> None:
         self.name = name
         self.text = source.text
-        """As the client sent it."""
+        """The text as the client sent it."""
         self.made_us = 0
         self.source = source
         self.param_types: tuple[SqlType, ...] = ()
@@ -27,40 +27,40 @@ class PreparedStatement:
         self.constrained: list[tuple[int, int, ast.TypeName]] = []
         """Parameters that PREPARE has declared of a domain or a row type: their number, the type's id, its name."""
         self.columns: tuple[ColumnInfo, ...] | None = None
-        """The result columns its client was told of; None if of none."""
+        """The result columns that were described to the client, if any."""
 
     def describe(self, param_types: tuple[SqlType, ...], columns: tuple[ColumnInfo, ...] | None) -> None:
-        """What planning has found."""
+        """Record the parameter types and result columns that planning found."""
         self.param_types = self.source.param_types = param_types
         self.param_oids = self.source.kinds = tuple(t.oid for t in param_types)
         self.tell(columns)
 
     def tell(self, columns: tuple[ColumnInfo, ...] | None) -> None:
-        """Its client is told of these columns, and is to get no others."""
+        """Record the columns described to the client. Later results must match them."""
         self.columns = self.source.told = columns
 
 
 class PreparedStatements:
-    """Those of Parse messages and those of PREPARE. A name must be new among its own kind; EXECUTE and DEALLOCATE look
-    among both."""
+    """The statements prepared by Parse messages and by PREPARE. Names are unique within each kind, and EXECUTE and
+    DEALLOCATE search both."""
 
     def __init__(self) -> None:
         self.by_message: dict[str, PreparedStatement] = {}
         self.by_statement: dict[str, PreparedStatement] = {}
 
     def find(self, name: str) -> PreparedStatement | None:
-        """The one that EXECUTE means."""
+        """Return the statement that EXECUTE refers to by `name`."""
         return self.by_statement.get(name) or self.by_message.get(name)
 
     def rows(self) -> Iterator[tuple[str, str, int, list[int], bool]]:
-        """(name, text, time, parameters' types, whether PREPARE made it) of each."""
+        """Yield (name, text, time, parameter types, whether PREPARE created it) for each named statement."""
         for made, by_statement in ((self.by_statement, True), (self.by_message, False)):
             for one in made.values():
                 if one.name:
                     yield one.name, one.text, one.made_us, list(one.param_oids), by_statement
 
     def deallocate(self, name: str) -> None:
-        """DEALLOCATE of one; 26000 if there is none."""
+        """Deallocate one statement, or raise 26000 if there is none."""
         if self.by_statement.pop(name, None) is None and self.by_message.pop(name, None) is None:
             raise sql_error("26000", f'prepared statement "{name}" does not exist')
 
