@@ -1,4 +1,4 @@
-"""The one error tree: every error txndb raises, and what its receiver should do about it.
+"""The exception hierarchy: every error txndb raises, and what its receiver should do about it.
 
 A class states its SQLSTATE and whether replaying the transaction may help (`retryable`) on its class line. Errors
 raised for one user statement are built by `sql_error(sqlstate, …)`, which yields `SqlError`; the named classes are
@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any, ClassVar, Self
 
 PLAN_CHANGED = "cached plan must not change result type"
-"""The message of 0A000 for a statement whose table has other columns than when it was prepared."""
+"""The 0A000 message for a statement whose result columns have changed since it was prepared."""
 
 
 class TxndbError(Exception):
@@ -21,7 +21,7 @@ class TxndbError(Exception):
     sqlstate: ClassVar[str] = "XX000"
     retryable: ClassVar[bool] = False
     of_peer = False
-    """Raised here for what happened at another node: it says nothing about the state of this one."""
+    """Whether the error happened on another node, so that it says nothing about this node's state."""
     shown: tuple[Any, Sequence[int]] | None = None
     """The table, and the positions of its columns, whose values the detail shows."""
 
@@ -56,18 +56,18 @@ class TxndbError(Exception):
         self.datatype = datatype
         self.constraint = constraint
         self.context = ""
-        """Where in the data of a COPY it is."""
+        """The error's context, such as its position in the data of a COPY."""
         self.row: int | None = None
-        """Which of the rows given to an INSERT it is about."""
+        """The input row of an INSERT that caused the error."""
 
     def showing(self, table: object, positions: Sequence[int]) -> Self:
-        """Its detail is only for who may read these columns."""
+        """Restrict the detail to roles that may read these columns."""
         self.shown = table, positions
         return self
 
     @property
     def code(self) -> str:
-        """The SQLSTATE of this very error (an instance may be more specific than its class)."""
+        """The SQLSTATE of this error (an instance may be more specific than its class)."""
         return self.sqlstate
 
 
@@ -107,9 +107,9 @@ class SqlError(TxndbError):
 
 
 class RetryError(TxndbError, sqlstate="40001", retryable=True):
-    """The transaction lost: nothing of it happened, and replaying all of it (age kept) may succeed.
+    """The transaction lost a conflict and had no effect. Replaying it in full, with the same age, may succeed.
 
-    `key` is what it lost over, if that is known: the SQL layer tells its table and values.
+    `key` is the key of the conflict, if known. The SQL layer reports its table and values.
     """
 
     key: bytes = b""
@@ -124,7 +124,7 @@ class FeatureNotSupportedError(TxndbError, sqlstate="0A000"):
 
 
 class UnavailableError(TxndbError, sqlstate="57P03", retryable=True):
-    """No quorum or leaseholder was found within the statement's bound; the transaction did not commit."""
+    """No quorum or leaseholder was found within the statement's timeout; the transaction did not commit."""
 
 
 class ClocksApartError(UnavailableError):
@@ -132,18 +132,18 @@ class ClocksApartError(UnavailableError):
 
 
 class DamagedError(UnavailableError, sqlstate="08006"):
-    """What another node sent changed on the way and is as good as lost; whether a call was done is not known."""
+    """A message from another node was corrupted in transit and counts as lost, so the call's outcome is unknown."""
 
 
 class LockTimeoutError(UnavailableError, sqlstate="55P03", retryable=False):
-    """A wait for a lock, or for users of the old catalogue, was longer than `lock_timeout` or the node's bound."""
+    """A wait for a lock, or for users of the old catalog, exceeded `lock_timeout` or the node's limit."""
 
     def __init__(self, message: str = "canceling statement due to lock timeout", *, detail: str = "") -> None:
         super().__init__(message, detail=detail)
 
 
 class OutcomeUnknownError(TxndbError, sqlstate="08007"):
-    """The gateway could not learn a sent commit's outcome within its bound (no quorum): committed or aborted."""
+    """The gateway timed out learning a sent commit's outcome (no quorum). It may have committed or aborted."""
 
 
 class QueryCanceledError(TxndbError, sqlstate="57014"):
@@ -163,11 +163,11 @@ class SnapshotTooOldError(TxndbError, sqlstate="72000"):
 
 
 class LimitError(TxndbError, sqlstate="54000"):
-    """A stated bound (`txndb.limits`) would be exceeded."""
+    """A documented limit (`txndb.limits`) would be exceeded."""
 
 
 class AnswerTooLargeError(LimitError):
-    """What a request asks of another node does not fit one frame: fewer keys at once may."""
+    """Another node's reply does not fit in one frame. A request for fewer keys may succeed."""
 
 
 class DiskFullError(TxndbError, sqlstate="53100"):
@@ -175,7 +175,7 @@ class DiskFullError(TxndbError, sqlstate="53100"):
 
 
 class InternalError(TxndbError, sqlstate="XX000"):
-    """An invariant of ours does not hold; the message says which."""
+    """An internal invariant does not hold; the message says which."""
 
 
 class CorruptionError(TxndbError, sqlstate="XX001"):
@@ -191,7 +191,7 @@ class ProtocolError(TxndbError, sqlstate="08P01"):
 
 
 sql_error = SqlError
-"""How the error of a user's statement is made where it is raised: `raise sql_error("22012", "division by zero")`."""
+"""The constructor for statement errors: `raise sql_error("22012", "division by zero")`."""
 
 
 def words_of(node: object) -> str:

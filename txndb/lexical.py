@@ -1,7 +1,7 @@
-"""What a word of SQL is, as pieces of regular expressions for the server, the shell and the driver.
+"""Regular expression fragments for SQL words, shared by the server, the shell and the driver.
 
-As in PostgreSQL, all beyond ASCII is a letter, marks and signs too. The classes name what is left out, because `re`
-compiles a wide range character by character, which would slow down every start.
+As in PostgreSQL, every non-ASCII character is a letter, including marks and symbols. The classes are negated because
+`re` compiles a wide range character by character, which would slow down every start.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 LETTER: Final = r"[^\x00-@\[-^`{-\x7f]"
-"""A to Z, a to z, the underscore, and what is not ASCII."""
+"""A to Z, a to z, the underscore, and any non-ASCII character."""
 LETTER_OR_DIGIT: Final = r"[^\x00-/:-@\[-^`{-\x7f]"
 IN_WORD: Final = r"[^\x00-\#%-/:-@\[-^`{-\x7f]"
 """A letter, a digit or the dollar sign."""

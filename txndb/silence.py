@@ -1,8 +1,8 @@
-"""Telling a TCP peer whose machine vanished from one that is only slow, for the driver and for the node.
+"""Detection of TCP peers whose machine has vanished, as opposed to slow ones, for the driver and the node.
 
-Keep-alive alone does not: it rests while data is under way. TCP_USER_TIMEOUT does not either: it also cuts a peer that
-lives and does not read. But the kernel of a live peer acknowledges every probe, so whoever waits asks `has_vanished`
-every LOOK_S. Only Linux answers that; elsewhere keep-alive is all there is.
+Keep-alive is not enough, because it pauses while data is in flight. TCP_USER_TIMEOUT also drops a live peer that does
+not read. But a live peer's kernel acknowledges every probe, so a waiter calls `has_vanished` every LOOK_S. This works
+only on Linux; other systems rely on keep-alive.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ PROBE_S: Final = 5
 _TCP_RTO_MAX_MS: Final = 44
 _TCP_CLOSE: Final = 7
 _INFO: Final = struct.Struct("BxBB52xI")
-"""Of `struct tcp_info`: state, retransmits, probes, last_ack_recv."""
+"""Four fields of `struct tcp_info`: state, retransmits, probes and last_ack_recv."""
 
 
 def keep_probing(sock: socket.socket, unanswered_max: int) -> None:
-    """Have the kernel ask a silent peer for signs of life, and give up an idle one after so many times."""
+    """Make the kernel probe a silent peer, and drop an idle one after `unanswered_max` unanswered probes."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     idle = "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE"
     for option, value in ((idle, 2 * PROBE_S), ("TCP_KEEPINTVL", PROBE_S), ("TCP_KEEPCNT", unanswered_max)):
@@ -36,7 +36,7 @@ def keep_probing(sock: socket.socket, unanswered_max: int) -> None:
 
 
 def has_vanished(sock: socket.socket) -> bool:
-    """Whether the peer has acknowledged nothing for SILENCE_S though asked repeatedly, or the kernel gave it up."""
+    """Return whether the peer has acknowledged nothing for SILENCE_S despite retries, or the kernel dropped it."""
     if sys.platform != "linux" or sock.family not in (socket.AF_INET, socket.AF_INET6):
         return False
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)

@@ -1,37 +1,38 @@
-"""Catalogue leases of one node: the right to use a catalogue version, bounded in commit time (rules D1–D6, D9).
+"""One node's catalog leases: permission to use a catalog version within a range of commit times (rules D1–D6, D9).
 
 Each node holds one lease, a row of range 1: (number, expiry). While it lasts, statements bind against the cached
-catalogue without asking anybody, and every user's final timestamp lies in [not_before, not_after], checked where it
+catalog without any request, and every user's final timestamp lies in [not_before, not_after], checked where it
 becomes final. A DDL transaction ends the leases for what it changes as the last steps of its commit:
 
-1. It asks each holder whether an older transaction uses any of that, until none does. Nobody is held up by this.
-2. It takes the version row exclusively, so that no lease can be taken, and asks each holder to end its lease for what
-   changes. Younger users are wounded. Whoever wants to begin to use it waits for a newer lease.
+1. It asks each holder whether an older transaction uses a changed object, until none does. This blocks no transaction.
+2. It locks the version row exclusively, so that no lease can be acquired, and asks each holder to end its lease for the
+   changed objects. Younger users are wounded. New users of those objects wait for a newer lease.
 3. It commits above every returned `used_ts` and every expiry not returned.
 
-The holders then take a lease of the new version, and carry over whoever uses nothing that has changed. While the
-cluster's version in use is below `Since.CATALOG_READ_SETS`, a DDL asks back whole leases instead (`Revoke`): step 2 and
-3 with everybody who uses the catalogue at all.
+The holders then acquire a lease on the new version, and carry over the transactions that use no changed object. While
+the cluster version in use is below `Since.CATALOG_READ_SETS`, a DDL revokes whole leases instead (`Revoke`): steps 2
+and 3 then apply to all users of the catalog.
 
-Invariants (`validate` looks at 1, 3, 7 and 8):
-1. A lease is usable only once its acquisition is known to be committed, and not for what it was ended for, or if its
-   number was asked back (D3, D5).
-2. What a lease was ended for has no user left that could commit at or above `used_ts`: they ended, were wounded, are
-   snapshots at or below it, or their outcome is unknown and they end by `used_ts` (D2, D4).
+Invariants (`validate` checks 1, 3, 7 and 8):
+1. A lease is usable only once its acquisition is known to have committed. It is not usable for objects that it was
+   ended for, or at all if its number was revoked (D3, D5).
+2. An object that a lease was ended for has no user left that could commit at or above `used_ts`: its users ended, were
+   wounded, are snapshots at or below it, or have an unknown outcome and end by `used_ts` (D2, D4).
 3. An acquisition has the age of the oldest transaction that waits for it (D6).
-4. Only the process that took a lease returns it: what an earlier one sent may yet commit, up to its expiry (D4).
-5. A DDL commits on the version it was bound against, or on one where all that it looked at is the same: it compares
-   them under its exclusive lock (D2, D9).
-6. An older user never loses to a younger DDL, unless it has read a whole list that the DDL changes. While one is left
-   that the DDL waits for, the lease is renewed with its age (D6). That needs the version row, so it wounds the DDL,
-   which begins again and asks anew; the lease is then held as before, by all its users (D3: the version is unchanged).
-   A DDL that is proposed is not wounded (C3): by then it has every return it waited for, or waited the expiry out.
-7. At no timestamp two versions of one thing may be used: what was taken of a version ends, for what a later one
-   changes, before the later one was first read.
-8. Whatever a read-write transaction has used is in its lease's version as it was when it was used (D9).
+4. Only the process that acquired a lease returns it, because an earlier process's commits may still succeed up to its
+   expiry (D4).
+5. A DDL commits on the version it was bound against, or on one where its read set is unchanged. It compares the
+   versions under its exclusive lock (D2, D9).
+6. An older user never loses to a younger DDL, unless it has read a whole list that the DDL changes. While the DDL waits
+   for such a user, the lease is renewed with the user's age (D6). The renewal needs the version row, so it wounds the
+   DDL, which restarts and asks again. All users then hold the lease as before (D3: the version is unchanged). A DDL
+   that is proposed is not wounded (C3): by then every lease was returned or has expired.
+7. Two versions of one object are never usable at the same timestamp: for the objects that a later version changes, a
+   lease on an earlier version ends before the later one was first read.
+8. Every object that a read-write transaction has used is unchanged in its lease's current version (D9).
 
-Clocks are compared with nothing here but to decide when to renew: what binds are timestamps (D1). An older transaction
-that idles is waited for like the holder of any lock, for as long as a request waits for a lock.
+Clocks only decide when to renew; safety rests on timestamps (D1). A DDL waits for an idle older transaction as for any
+lock holder, up to the lock timeout.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ WAITED_FOR_USERS: Final = "It waited for older transactions that use the catalog
 CHANGED: Final = "the catalogue changed under it"
 ASK_FIRST_US: Final = 10_000
 CHECK_TURNS: Final = 50
-"""So often a waiting DDL asks whether it still has its locks: each time costs a request to every range it locked."""
+"""A waiting DDL validates its locks once in this many polls, as that costs a request to every range it locked."""
 
 
 def lease_key(node: NodeId) -> bytes:
@@ -91,7 +92,7 @@ class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A DDL of this age asks back leases up to `number`."""
+    """A request by a DDL of this age to revoke leases up to `number`."""
 
     request: int
     number: int
@@ -101,15 +102,16 @@ class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Returned(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """They are returned; no user of theirs ends above `used_ts`."""
+    """The reply that leases were returned, and that none of their users ends above `used_ts`."""
 
     request: int
     used_ts: Timestamp
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A DDL of this age is about to change what these uses find. Unless it is its `last` step, it only asks whether it
-    would have to wait: `InUse` answers. Else leases up to `number` end for these uses: `Returned` answers (D9)."""
+    """A notice that a DDL of this age is about to change the objects in `uses`. Unless `last` is set, it only asks
+    whether the DDL would have to wait, and `InUse` replies. Otherwise leases up to `number` end for these objects, and
+    `Returned` replies (D9)."""
 
     request: int
     number: int
@@ -121,7 +123,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class InUse(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Whether an older transaction uses some of it."""
+    """The reply that says whether an older transaction uses any of the objects."""
 
     request: int
     older: bool
@@ -146,15 +148,15 @@ class HeldLease:
         self.not_after = not_after
         self.used_us = 0
         self.users: dict[UserLease, None] = {}
-        """The read-write transactions that use it; snapshots are not counted, their timestamps are (D4)."""
+        """The read-write transactions that use the lease. Snapshots are tracked only by their timestamps (D4)."""
         self.ended: dict[LookupKey, Timestamp] = {}
-        """What DDL changes, or has changed, and the last timestamp at which it may be used: `ANY_TIME_MAX` while a DDL
-        waits for the last users, and there may be no new ones (D9)."""
+        """The last usable timestamp of each object that DDL is changing or has changed. It is `ANY_TIME_MAX` while a
+        DDL waits for the remaining users, when no new users are admitted (D9)."""
 
 
 class UserLease(CatalogLease):
-    """One user's share: grows with renewals of the same version (D3), is capped when the lease is returned (D4), and
-    moves to a later version in which all that is used is the same (D9)."""
+    """One user's share of a lease. It grows with renewals of the same version (D3), is capped when the lease is
+    returned (D4), and moves to a later version in which its read set is unchanged (D9)."""
 
     __slots__ = ("age", "earlier", "held", "leases")
 
@@ -164,7 +166,7 @@ class UserLease(CatalogLease):
         self.held = held
         self.age = age
         self.earlier: tuple[tuple[set[LookupKey], set[LookupKey]], ...] = ()
-        """For each version before: what is looked up there, maybe still, and what has changed since."""
+        """For each earlier version, the look-ups made in it, which may still grow, and the changes since."""
 
     @property
     def not_after(self) -> Timestamp:
@@ -176,12 +178,12 @@ class UserLease(CatalogLease):
         return min(held.not_after, min(ends, default=ANY_TIME_MAX))
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
-        """Whether its user uses any of these."""
+        """Return whether the read set contains any of these keys."""
         return super().uses(touched) or any(not noted.isdisjoint(touched) for noted, _ in self.earlier)
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
-        """Whether a statement may begin to use these: DDL that waits for users gets no new ones. What a snapshot saw is
-        of before the DDL, as long as nobody has said that it can commit."""
+        """Return whether a statement may start to use these keys. A DDL that waits for users admits no new ones. A
+        snapshot precedes the DDL as long as the DDL has not been cleared to commit."""
         ended = self.held.ended
         if not ended or ended.keys().isdisjoint(uses):
             return True
@@ -201,7 +203,7 @@ class UserLease(CatalogLease):
         return self.saw_the_same() and self.leases.latest() <= self.not_after
 
     def saw_the_same(self) -> bool:
-        """Whether nothing was looked up in a version in which it was not the same any more."""
+        """Return whether no look-up in an earlier version found an object that has changed since."""
         return all(noted.isdisjoint(changed) for noted, changed in self.earlier)
 
     def note_use(self, at: Timestamp) -> None:
@@ -209,7 +211,7 @@ class UserLease(CatalogLease):
             self.leases.used_ts = at
 
     def move(self, held: HeldLease, changed: frozenset[LookupKey]) -> None:
-        """Use a later version, in which this is changed and nothing that is used."""
+        """Move to a later version, whose changes (`changed`) are outside the read set."""
         self.earlier += ((self.noted, set()),)
         for _, since in self.earlier:
             since |= changed
@@ -230,7 +232,7 @@ class UserLease(CatalogLease):
 
 
 class NodeLeases:
-    """The catalogue leases of one node (`txndb.sql.catalog.leases.CatalogLeases`)."""
+    """The catalog leases of one node (`txndb.sql.catalog.leases.CatalogLeases`)."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
@@ -240,26 +242,27 @@ class NodeLeases:
         self.used_ts = Timestamp(0)
         """The highest timestamp of a user that did no commit wait, or whose outcome is unknown (D4)."""
         self._asked_back = 0
-        """The highest number asked for (D5)."""
+        """The highest lease number that was revoked (D5)."""
         self._superseded: WeakKeyDictionary[HeldLease, dict[UserLease, None]] = WeakKeyDictionary()
-        """Leases of earlier versions that have not run out: snapshots may use what has not changed since (D9). None
-        gets a new share, so each is forgotten with its last one. The values keep those of read-write transactions."""
+        """Unexpired leases on earlier versions, under which snapshots may use unchanged objects (D9). They get no new
+        shares, so each is dropped with its last share. The values hold the shares of read-write transactions."""
         self._changing: dict[LookupKey, tuple[int, Timestamp]] = {}
-        """What DDL changes: up to which number leases end for it, also one that is still being taken (D5), and when."""
+        """For each object that DDL changes, the highest lease number that ends for it, and when. This includes a lease
+        that is still being acquired (D5)."""
         self._leaving: list[HeldLease] = []
-        """Leases asked back that still have users, or snapshots that could still fix their timestamp."""
+        """Revoked leases that still have users, or snapshots that could still fix their timestamp."""
         self._revoking: dict[Age, None] = {}
-        """DDL of this node that waits for leases to return: a user of its own lease that needs no renewal."""
+        """This node's DDL transactions that wait for leases to return. Their own leases need no renewal."""
         self._acquiring: asyncio.Task[None] | None = None
         self._acquiring_age: Age | None = None
         self._begun_age: Age | None = None
-        """The age that the transaction of the acquisition under way has."""
+        """The age of the transaction that runs the current acquisition."""
         self._oldest_waiter: Age | None = None
         """The oldest transaction that has waited for this acquisition."""
         self._installed = 0
         """The number of the latest acquisition that came into use."""
         self._found = (0, 0)
-        """The newest version that an acquisition found, and the number of the first lease that is of it."""
+        """The newest version that an acquisition found, and the number of the first lease on it."""
         self._newest: tuple[Catalog, Timestamp] | None = None
         """The newest version that was read, and the first timestamp it was found at."""
         self._request = 0
@@ -270,13 +273,14 @@ class NodeLeases:
 
     @property
     def _lease_us(self) -> int:
-        """How long a lease taken now lasts: long against E, which may have been raised since the node started."""
+        """The duration of a new lease. It is long compared with E, which may have been raised since the node
+        started."""
         return max(self._shortest_us, CATALOG_LEASE_BOUNDS * self._node.clock.latest_bound_us)
 
     # -- using ---------------------------------------------------------------------------------------------
 
     def cached(self, age: Age | None) -> CatalogLease | None:
-        """A share of the lease held right now."""
+        """Return a share of the current lease, or None if there is no usable one."""
         held = self._held
         if held is None or self._stopping:
             return None
@@ -290,7 +294,7 @@ class NodeLeases:
         return user
 
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
-        """A share, waiting for an acquisition if there is no lease."""
+        """Return a share, waiting for an acquisition if there is no lease."""
         while True:
             lease = self.cached(age)
             if lease is not None:
@@ -303,7 +307,7 @@ class NodeLeases:
             raise UnavailableError("the node is stopping")
 
     async def renew(self, lease: CatalogLease) -> CatalogLease:
-        """A share of a lease that is newer, or of a newer version."""
+        """Return a share of a renewed lease, or of a lease on a newer version."""
         if not isinstance(lease, UserLease):
             return lease
         before = lease.held
@@ -327,11 +331,11 @@ class NodeLeases:
         return self._node.clock.latest()
 
     async def acquire_at(self, view: ReadView) -> CatalogLease:
-        """The catalogue as of a view in the past (S2)."""
+        """Return the catalog as of a historical view (S2)."""
         return await self._past.acquire_at(view)
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
-        """A user ended. `used_ts` counts where no commit wait pushed the clock past it (D4)."""
+        """Release a user's share. `used_ts` matters if no commit wait has moved the clock past it (D4)."""
         lease.note_use(used_ts)
         if not isinstance(lease, UserLease) or lease.age is None:
             return
@@ -356,8 +360,8 @@ class NodeLeases:
         return physical_us(lease.not_after) - self._node.body.time.wall_us() < self._lease_us // 2
 
     def _oldest_leaving(self) -> Age | None:
-        """The oldest user of a lease that was asked back and ends soon, or whose renewal takes too long: a younger DDL
-        is in its way."""
+        """Return the age of the oldest user of a revoked lease that expires soon, or of a lease whose renewal is
+        overdue because a younger DDL blocks it."""
         leases = [lease for lease in self._leaving if self._ends_soon(lease)]
         held = self._held
         if (
@@ -379,7 +383,7 @@ class NodeLeases:
     # -- acquiring -----------------------------------------------------------------------------------------
 
     async def _acquisition(self, age: Age | None) -> None:
-        """Wait for the acquisition under way, or begin one; an older joiner restarts it (D6)."""
+        """Wait for the running acquisition, or start one. An older waiter restarts it (D6)."""
         task = self._acquiring
         if task is None:
             task = self._start_acquiring(age)
@@ -392,7 +396,7 @@ class NodeLeases:
         if isinstance(error, LockTimeoutError):
             raise LockTimeoutError(detail=error.detail)
         if isinstance(error, RetryError | UnavailableError | OutcomeUnknownError):
-            # An unknown outcome is the acquisition's own: of the statement nothing was sent.
+            # An unknown outcome concerns only the acquisition, because the statement has sent nothing yet.
             raise UnavailableError(
                 "no catalogue lease could be taken", detail=error.message, hint="Range 1 must have a quorum."
             )
@@ -400,7 +404,7 @@ class NodeLeases:
             raise error
 
     def _is_older(self, age: Age) -> bool:
-        """Than whoever the acquisition under way is for."""
+        """Return whether `age` is older than the transaction that the running acquisition serves."""
         return self._acquiring_age is None or age < self._acquiring_age
 
     def _restart_acquiring(self, age: Age) -> asyncio.Task[None]:
@@ -422,12 +426,12 @@ class NodeLeases:
     async def _acquire(self, age: Age | None) -> None:
         """Take or renew the lease: number and expiry are fixed under the row's exclusive lock (D3)."""
         node = self._node
-        # Just younger than the transaction that waits for it, older than all that are younger (K3, D6).
+        # Use an age just younger than the waiting transaction, but older than all younger ones (K3, D6).
         own_age = None if age is None else (age[0], age[1] + b"\0")
 
         async def take(txn: Txn) -> None:
             if self._acquiring is not asyncio.current_task():
-                return  # replaced while its commit was under way, which no cancellation ends (M7)
+                return  # replaced during its commit, which cannot be cancelled (M7)
             self._begun_age = txn.age
             row, version = await self._write_row(txn)
             at = await txn.commit()
@@ -451,14 +455,14 @@ class NodeLeases:
         before = _decode_row(old) if old is not None else LeaseRow(0, Timestamp(0))
         expiry = make_timestamp(node.body.time.wall_us() + self._lease_us)
         if before.incarnation != node.incarnation:
-            # What the process before this one sent may commit up to there: our returns must cover it (invariant 4).
+            # The previous process's commits may succeed up to that expiry, so returns must cover it (invariant 4).
             self.used_ts = max(self.used_ts, before.expiry)
         row = LeaseRow(before.number + 1, max(expiry, before.expiry), node.incarnation)
         txn.put(key, _encode(row))
         return row, decode_counter(version)
 
     async def _install(self, row: LeaseRow, version: int, at: Timestamp) -> None:
-        """The acquisition is known committed at `at`: use it, unless it was asked back meanwhile (D5)."""
+        """Install a lease whose acquisition committed at `at`, unless it was revoked meanwhile (D5)."""
         if version > self._found[0]:
             self._found = (version, row.number)
         if self._is_settled(row, version):
@@ -469,7 +473,7 @@ class NodeLeases:
             self._newest = (catalog, at)
         if self._was_asked_back(row.number):
             return
-        # Another acquisition may have ended meanwhile: the lease that it brought has users, whom DDL must find (D2).
+        # Another acquisition may have finished meanwhile, and DDL must still find its lease's users (D2).
         if self._is_settled(row, version):
             return
         self._installed = row.number
@@ -481,11 +485,11 @@ class NodeLeases:
             self._carry_over(before, self._held)
 
     def _was_asked_back(self, number: int) -> bool:
-        """Whether a lease was asked for while it was still being taken: it is dead on arrival (D5)."""
+        """Return whether a lease was revoked during its acquisition, so that it must never be used (D5)."""
         return number <= self._asked_back
 
     def _is_settled(self, row: LeaseRow, version: int) -> bool:
-        """Whether an acquisition needs no lease of its own: a later one is in use, or it renews one of its version."""
+        """Return whether an acquisition needs no new lease, because a later one is in use or it is a renewal."""
         if row.number <= self._installed:
             return True  # its outcome was learned late
         held = self._held
@@ -497,20 +501,20 @@ class NodeLeases:
             held.number, held.not_after = row.number, row.expiry
             self._installed = row.number
             self._end_what_changes(held)
-            if held in self._leaving:  # whoever asked for it back has lost (invariant 6)
+            if held in self._leaving:  # the DDL that revoked it has lost (invariant 6)
                 self._leaving.remove(held)
                 self._held = held
         return True
 
     def _end_what_changes(self, lease: HeldLease) -> None:
-        """A lease that was taken after a DDL had ended is whole; one that was taken before is not, however late that is
-        known (D5)."""
+        """End a lease for the changed objects if it was acquired before the DDL ended, however late that is learned
+        (D5). A lease acquired afterwards is unrestricted."""
         self._changing = {use: found for use, found in self._changing.items() if found[0] >= lease.number}
         lease.ended = {use: end for use, (_, end) in self._changing.items()}
 
     def _carry_over(self, before: HeldLease, after: HeldLease) -> None:
-        """Whoever uses nothing that has changed goes on under the newer version; for the others the old one ends (D9).
-        Snapshots stay where they are (S2)."""
+        """Move the users of unchanged objects to the newer version. For the other users the old lease ends (D9).
+        Snapshots are not moved (S2)."""
         changed = write_set(before.catalog, after.catalog)
         for user in list(before.users):
             if not user.uses(changed):
@@ -521,14 +525,14 @@ class NodeLeases:
         for lease in [lease for lease in self._superseded if lease.not_after < earliest]:
             del self._superseded[lease]
 
-    # -- being asked ---------------------------------------------------------------------------------------
+    # -- serving requests ----------------------------------------------------------------------------------
 
     def on_message(self, sender: NodeId, payload: bytes) -> None:
-        """A message of another node's leases."""
+        """Handle a lease message from another node."""
         message = _decode_message(payload)
         if isinstance(message, Revoke):
             if message.incarnation != self._node.incarnation:
-                return  # taken by the process before this one: it runs out (invariant 4)
+                return  # the previous process acquired this lease, so it has to expire (invariant 4)
             key = (sender, message.request)
             if key not in self._returning:
                 self._returning[key] = None
@@ -544,7 +548,7 @@ class NodeLeases:
 
     def _on_change(self, sender: NodeId, message: Change) -> None:
         if message.incarnation != self._node.incarnation:
-            return  # as above
+            return  # the previous process's lease has to expire (invariant 4)
         key = (sender, message.request)
         if not message.last:
             older = self._has_older(frozenset(message.uses), (message.age_ts, message.age_id), None)
@@ -565,7 +569,8 @@ class NodeLeases:
             self._returning.pop((sender, message.request), None)
 
     async def _give_back(self, number: int, age: Age, ddl: Transaction | None) -> Timestamp:
-        """Wound younger users that have not sent their decision, wait for the others; then nobody uses it (D2)."""
+        """Return leases up to `number`: wound younger users that have not sent their commit, and await the rest
+        (D2)."""
         self._asked_back = max(self._asked_back, number)
         if self._held is not None and self._held.number <= self._asked_back:
             self._leaving.append(self._held)
@@ -581,8 +586,8 @@ class NodeLeases:
     async def _unused(
         self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[LookupKey] | None
     ) -> Timestamp:
-        """Wait until nobody uses these (None: anything) under a lease up to `number`; the highest timestamp of those
-        who did (D4)."""
+        """Wait until these objects (None: all) have no user under a lease up to `number`. Return the highest timestamp
+        at which they may have been used (D4)."""
         turns = 0
         since_us = self._node.body.time.monotonic_us()
         while self._is_blocked(number, age, ddl, uses):
@@ -597,8 +602,8 @@ class NodeLeases:
     async def _end_uses(
         self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[LookupKey]
     ) -> Timestamp:
-        """The last step of a DDL, which has the version row: from here on nobody begins to use what it changes, and
-        when the last user is gone nobody may at any later timestamp. Everything else goes on as it was (D9)."""
+        """Serve the last step of a DDL that holds the version row. Its changed objects get no new users, and after the
+        last user has ended they are unusable at any later timestamp. Other objects are unaffected (D9)."""
         for use in uses:
             known, end = self._changing.get(use, (0, ANY_TIME_MAX))
             self._changing[use] = (max(known, number), end)
@@ -610,7 +615,7 @@ class NodeLeases:
                 self._changing[use] = (known, min(end, used_ts))
         self._end_for(number, uses, used_ts)
         if self._acquiring is None and not self._stopping:
-            self._start_acquiring(None)  # it waits for the DDL, and brings the version of after it
+            self._start_acquiring(None)  # it waits for the DDL, and then fetches the new version
         return used_ts
 
     def _end_for(self, number: int, uses: frozenset[LookupKey], at: Timestamp) -> None:
@@ -619,13 +624,13 @@ class NodeLeases:
                 lease.ended[use] = min(lease.ended.get(use, ANY_TIME_MAX), at)
 
     def _leases(self, number: int) -> list[HeldLease]:
-        """All that may still be used, of these numbers."""
+        """Return the leases up to `number` that may still be in use."""
         held = [] if self._held is None else [self._held]
         return [lease for lease in (*held, *self._leaving, *self._superseded) if lease.number <= number]
 
     def _has_older(self, uses: frozenset[LookupKey], age: Age, ddl: Transaction | None) -> bool:
-        """Whether an older transaction uses some of it: the DDL would have to wait. Lists do not count: who read one
-        loses to whoever changes it (D9)."""
+        """Return whether the DDL must wait for an older user of these objects. Lists are excluded, because a reader of
+        a list loses to any DDL that changes it (D9)."""
         listed = frozenset(use for use in uses if not is_list(use))
         earliest = self._node.clock.earliest()
         users = [user for lease in self._leases(NUMBER_MAX) for user in lease.users]
@@ -637,25 +642,26 @@ class NodeLeases:
         return bool(ages) and any(a.age in ages for a in self._waited_for() if a is not ddl)
 
     def _cap(self, number: int, used_ts: Timestamp) -> None:
-        """Whoever still has a lease that is given back commits no later than the DDL is told (D4)."""
+        """Cap the returned leases, so that their users commit no later than the timestamp reported to the DDL (D4)."""
         for lease in self._leaving:
             if lease.number <= number:
                 lease.not_after = min(lease.not_after, used_ts)
 
     async def give_up(self) -> None:
-        """A graceful stop: users end, the row says when, and no DDL waits for the expiry. Best effort, bounded."""
+        """Give up the lease at a graceful stop, so that no DDL waits for its expiry. This ends its users and shortens
+        the lease row. It is best effort, with a timeout."""
         self._stopping = True
         giving = self._node.spawn(self._give_up(), "giving the catalogue lease up")
         try:
-            # Not cancelled: a commit that was sent would be waited for. It ends with the node, if not before.
+            # Cancelling would wait for a commit in flight. The task ends with the node at the latest.
             await asyncio.wait_for(asyncio.shield(giving), CATALOG_LEASE_GIVE_UP_S)
         except TimeoutError:
-            return  # then the lease runs out
+            return  # the lease will expire instead
 
     async def _give_up(self) -> None:
         node = self._node
         if self._acquiring is not None:
-            # It would take the lease anew for as long as leases last. Its commit, once sent, comes before ours.
+            # It would renew the lease for a full period. If its commit was already sent, it precedes ours.
             self._acquiring.cancel()
             await asyncio.wait([self._acquiring])
         used_ts = await self._give_back(NUMBER_MAX, (Timestamp(0), b""), None)
@@ -676,7 +682,7 @@ class NodeLeases:
     def _is_blocked(
         self, number: int, age: Age, ddl: Transaction | None, uses: frozenset[LookupKey] | None = None
     ) -> bool:
-        """Whether a user of these (None: of anything) is left that must be waited for; others are wounded."""
+        """Return whether a user of these objects (None: all) must still be waited for. Wound the other users."""
         loses: dict[Age, bool] = {}
         earliest = self._node.clock.earliest()
         changed = None if uses is None else frozenset(use for use in uses if not is_list(use))
@@ -685,7 +691,7 @@ class NodeLeases:
                 continue  # they cannot commit any more (D1)
             for user in lease.users:
                 if user.age is not None and (uses is None or user.uses(uses)):
-                    # Whoever read a list loses at any age.
+                    # A reader of a list loses regardless of age.
                     loses[user.age] = user.age > age or (changed is not None and not user.uses(changed))
         if not loses:
             return False
@@ -699,7 +705,7 @@ class NodeLeases:
                 blocking = True
         return blocking
 
-    # -- watching ------------------------------------------------------------------------------------------
+    # -- invariants ----------------------------------------------------------------------------------------
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""
@@ -738,14 +744,14 @@ class NodeLeases:
     # -- revoking (DDL) ------------------------------------------------------------------------------------
 
     async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
-        """D2, the last step before a DDL's commit: nobody uses what it changes at or above its timestamp."""
+        """Ensure that no transaction uses the DDL's changed objects at or above its commit timestamp (D2)."""
         if not isinstance(txn, Transaction):
             raise InternalError("only a transaction of this node can revoke")
         uses = lease.changes if self._node.version.in_use >= Since.CATALOG_READ_SETS else None
         since_us = self._node.body.time.monotonic_us()
         self._revoking[txn.age] = None
         try:
-            # Until nobody has to be waited for any more. Renewals go on meanwhile: the version row is free (D9).
+            # Wait until no older user is left. Renewals continue meanwhile, as the version row is unlocked (D9).
             while uses is not None:
                 rows = await self._lease_rows(self._node.snapshot())
                 if not any(
@@ -762,7 +768,7 @@ class NodeLeases:
                 floor = max(floor, bound)
         finally:
             del self._revoking[txn.age]
-        # A bound of a faster clock, or of a user whose outcome is unknown, is waited for (T2).
+        # The floor may come from a faster clock or a user with an unknown outcome, so wait for it (T2).
         while wait_us := self._node.clock.wait_us_until_allowed(floor):
             await asyncio.sleep(min(wait_us, ASK_AGAIN_US) / 1e6)
             self._must_not_wait_longer(txn, since_us)
@@ -770,14 +776,14 @@ class NodeLeases:
         txn.free_commit(Timestamp(floor + 1))
 
     async def _lease_rows(self, view: ReadView) -> list[tuple[NodeId, LeaseRow]]:
-        """Every lease there is, with its holder."""
+        """Return every lease row with its holder."""
         found: list[tuple[NodeId, LeaseRow]] = []
         async for batch in view.scan(LEASES, prefix_end(LEASES)):
             found += [(NodeId(int.from_bytes(k[-4:], "big")), _decode_row(v)) for k, v in batch]
         return found
 
     async def _must_build_on(self, txn: Transaction, lease: CatalogLease, version: int) -> None:
-        """A DDL that has the version row changes this version: what it looked at must be the same there (D2, D9)."""
+        """Check that the DDL's read set is unchanged in `version`, the version that it replaces (D2, D9)."""
         if isinstance(lease, UserLease) and not lease.saw_the_same():
             raise txn.dead("the catalogue changed while its own change was made")
         if version == lease.version:
@@ -789,7 +795,7 @@ class NodeLeases:
     async def _wait_for_older(
         self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[LookupKey], since_us: int
     ) -> bool:
-        """Until no older transaction there uses any of it, or the lease has run out. Whether there was one."""
+        """Wait until the holder has no older user of these objects or its lease expires. Return whether it had one."""
         node = self._node
         waited = False
         own = holder == node.node and row.incarnation == node.incarnation
@@ -807,7 +813,7 @@ class NodeLeases:
                 waited = True
                 await asyncio.sleep(pause_us / 1e6)
                 pause_us = min(2 * pause_us, ASK_AGAIN_US)
-                # Who answers renews its lease.
+                # A holder that responds is also renewing its lease.
                 renewed = make_timestamp(node.body.time.wall_us() + self._lease_us)
                 row = msgspec.structs.replace(row, expiry=max(row.expiry, renewed))
         return waited
@@ -815,7 +821,7 @@ class NodeLeases:
     async def _ask_for_older(
         self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[LookupKey]
     ) -> bool | None:
-        """Whether an older transaction there uses any of it; None: no answer."""
+        """Ask whether the holder has an older user of these objects. Return None if it does not reply."""
         request, answer = self._expect(holder)
         try:
             if holder != self._node.node:
@@ -825,8 +831,8 @@ class NodeLeases:
             self._answers.pop(request, None)
 
     def _expect(self, holder: NodeId) -> tuple[int, asyncio.Future[Timestamp]]:
-        """A number for a request, and its answer to come."""
-        # Unique over restarts of this node: an answer to the process before it must not be taken for this one's.
+        """Allocate a request id and a future for its reply."""
+        # Ids are unique across restarts, so that a reply to the previous process is not mistaken for ours.
         self._request += 1
         request = self._node.incarnation << 32 | self._request
         answer: asyncio.Future[Timestamp] = asyncio.get_running_loop().create_future()
@@ -844,7 +850,7 @@ class NodeLeases:
     async def _ask(
         self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[LookupKey] | None
     ) -> Timestamp:
-        """What the DDL's commit must exceed for one lease: its `used_ts` if returned, else its expiry (D4)."""
+        """Return the timestamp that the DDL's commit must exceed: the lease's `used_ts` or else its expiry (D4)."""
         node = self._node
         if holder == node.node and row.incarnation == node.incarnation:
             if uses is not None:
@@ -858,10 +864,10 @@ class NodeLeases:
         since_us = node.body.time.monotonic_us()
         try:
             while node.clock.earliest() <= row.expiry:
-                if holder != node.node:  # its own row of before a restart runs out (invariant 4)
+                if holder != node.node:  # this node's lease from before a restart has to expire (invariant 4)
                     node.send_session(holder, message)
                 if await wait_briefly(answer, ASK_AGAIN_US):
-                    # By a clock that may be wrong; nobody used the lease beyond its end (D1, S2).
+                    # The holder's clock may be wrong, but the lease was never used beyond its expiry (D1, S2).
                     return min(answer.result(), row.expiry)
                 self._must_not_wait_longer(txn, since_us)
                 await txn.check()
@@ -876,7 +882,7 @@ class NodeLeases:
 
 
 async def wait_briefly(answer: asyncio.Future[Timestamp], timeout_us: int) -> bool:
-    """Wait for an answer, or for the time to be over; whether it is there."""
+    """Wait for a reply or a timeout, and return whether the reply arrived."""
     loop = asyncio.get_running_loop()
     over = loop.create_future()
     timer = loop.call_later(timeout_us / 1e6, _wake, over)

@@ -1,7 +1,7 @@
-"""What the sessions of a cluster do, and who waits for whom. These structs travel between nodes.
+"""The activity of a cluster's sessions and the waits between them. These structs travel between nodes.
 
-Each node tells of its own sessions and of the lock tables of the ranges that it leads; nodes do not answer at one
-moment. Times are microseconds since the Unix epoch.
+Each node reports its own sessions and the lock tables of the ranges that it leads. The reports are not taken at the
+same instant. Times are microseconds since the Unix epoch.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import msgspec
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
 
 AdvisoryLock = tuple[bytes, bool]
-"""Its name, and whether it is shared."""
+"""A lock's name, and whether it is shared."""
 
 
 class IndexProgress(msgspec.Struct):
@@ -35,7 +35,7 @@ class CopyProgress(msgspec.Struct):
 
 
 class SessionState(msgspec.Struct, kw_only=True):
-    """One session."""
+    """The activity of one session."""
 
     process_id: int
     database_id: int
@@ -58,13 +58,13 @@ class SessionState(msgspec.Struct, kw_only=True):
     age: int = 0
     patient: bool = False
     asking: int = 0
-    """The number of its request for locks that is not answered."""
+    """The number of the session's outstanding lock request."""
     defining: bool = False
-    """It commits DDL, and may wait for any older transaction (rule D2)."""
+    """Whether the session is committing DDL, which may wait for any older transaction (rule D2)."""
 
 
 class RowLocks(msgspec.Struct, frozen=True):
-    """An attempt has locks in a table, or waits for some behind `blockers`."""
+    """The locks that a transaction attempt holds in a table, or waits for behind `blockers`."""
 
     attempt: bytes
     table_id: int
@@ -73,7 +73,7 @@ class RowLocks(msgspec.Struct, frozen=True):
 
 
 class ClusterActivity(msgspec.Struct):
-    """Of one node, or of all that answered."""
+    """The activity of one node, or of all nodes that responded."""
 
     sessions: list[SessionState] = []
     locks: list[RowLocks] = []
@@ -83,12 +83,12 @@ class ClusterActivity(msgspec.Struct):
         return {one.attempt: one for one in self.sessions if one.attempt}
 
     def blocking(self) -> dict[int, list[int]]:
-        """By process id: those that it waits for."""
+        """Map each process id to the process ids that block it."""
         owners = self.by_attempt()
         found: dict[int, list[int]] = {one.process_id: [] for one in self.sessions}
         for lock in self.locks:
             waiter = owners.get(lock.attempt)
-            if waiter is not None and waiter.asking:  # a request that was given up stays in its queue
+            if waiter is not None and waiter.asking:  # an abandoned request stays in its queue
                 found[waiter.process_id] += [owners[a].process_id for a in lock.blockers if a in owners]
         for one in self.sessions:
             if one.wants is not None:
@@ -99,7 +99,7 @@ class ClusterActivity(msgspec.Struct):
         return found
 
     def deadlocked(self) -> list[int]:
-        """The process ids of those who must give way: in each circle of waits, the patient one that began last."""
+        """Return the process ids of deadlock victims: in each cycle, the READ COMMITTED waiter that began last."""
         waits, owners = self.blocking(), self.by_attempt()
         for one in owners.values():
             if one.defining:

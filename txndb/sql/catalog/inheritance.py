@@ -1,7 +1,7 @@
-"""Families of tables: parents and children, by partitioning or by inheritance.
+"""Table hierarchies: parents and children, by partitioning or by inheritance.
 
 Invariants:
-1. Parent and child name each other, so whoever has looked at one is disturbed when the other comes or goes (rule D9).
+1. Parent and child refer to each other, so adding or removing one invalidates a read set with the other (rule D9).
 2. A child has each column of its parents under the same name and type, at a position of its own.
 3. A partitioned table stores no rows. Its partitions have one parent, no other columns, and bounds that do not overlap.
 """
@@ -16,14 +16,14 @@ from txndb.sql.catalog.snapshot import Catalog
 
 
 def table_of(catalog: Catalog, table_id: int) -> TableDesc:
-    """One that is known to exist."""
+    """Return a table that is known to exist."""
     found = catalog.by_id(table_id)
     assert isinstance(found, TableDesc)
     return found
 
 
 def shown_columns(table: TableDesc) -> dict[str, ColumnDesc]:
-    """Those that people made, by name."""
+    """Return the user-visible columns by name."""
     return {column.name: column for column in table.columns if not column.hidden}
 
 
@@ -32,12 +32,12 @@ def parents_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
 
 
 def children_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
-    """Partitions in the order of their bounds, others by age."""
+    """Return a table's children: partitions in the order of their bounds, and other children by age."""
     return [table_of(catalog, one) for one in table.child_ids]
 
 
 def family_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
-    """The table and all below it, each once, level by level."""
+    """Return the table and its descendants, each once, in breadth-first order."""
     found, seen = [table], {table.id}
     for parent in found:
         found += [child for child in children_of(catalog, parent) if child.id not in seen]
@@ -46,48 +46,48 @@ def family_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
 
 
 def members_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
-    """Those of its family that store rows, in the order in which they are read."""
+    """Return the tables in the hierarchy that store rows, in scan order."""
     if not table.strategy:
         return family_of(catalog, table)
     return [member for child in children_of(catalog, table) for member in members_of(catalog, child)]
 
 
 def ancestors_of(catalog: Catalog, table: TableDesc) -> Iterator[TableDesc]:
-    """The partitioned tables above it, from the nearest on."""
+    """Yield the partitioned tables above a partition, nearest first."""
     while table.bound is not None:
         table = table_of(catalog, table.parent_ids[0])
         yield table
 
 
 def parents_with_column(catalog: Catalog, table: TableDesc, name: str) -> list[TableDesc]:
-    """The parents from which it has a column."""
+    """Return the parents from which the table inherits a column."""
     return [parent for parent in parents_of(catalog, table) if name in shown_columns(parent)]
 
 
 def handed_checks(table: TableDesc) -> dict[str, CheckDesc]:
-    """Those that its children have too, by name."""
+    """Return the CHECK constraints that children inherit, by name."""
     return {check.name: check for check in table.checks if not check.no_inherit}
 
 
 def check_givers(catalog: Catalog, table: TableDesc, name: str) -> list[TableDesc]:
-    """The parents from which it has a CHECK."""
+    """Return the parents from which the table inherits a CHECK constraint."""
     return [parent for parent in parents_of(catalog, table) if name in handed_checks(parent)]
 
 
 def index_above(catalog: Catalog, table: TableDesc, index: IndexDesc) -> IndexDesc | None:
-    """The parent's index of which a partition's is a part."""
+    """Return the parent's index to which a partition's index is attached."""
     above = [one for parent in parents_of(catalog, table) for one in (parent.primary, *parent.indexes)]
     return next((one for one in above if index.parent_id and one.stable_id == index.parent_id), None)
 
 
 def positions_in(other: TableDesc, table: TableDesc, positions: Iterable[int]) -> tuple[int, ...]:
-    """Where a relative has these columns of the table."""
+    """Map column positions of `table` to those of `other`, a table in the same hierarchy."""
     columns = shown_columns(other)
     return tuple(columns[table.column_at(position).name].position for position in positions)
 
 
 def reshaper(source: TableDesc, target: TableDesc) -> Callable[[Sequence[Any]], tuple[Any, ...]]:
-    """From a row of one table to that of a relative; NULL for what it lacks."""
+    """Return a function that converts rows between tables of a hierarchy. Missing columns become NULL."""
     theirs = shown_columns(source)
     known = {c.position: theirs[name].position for name, c in shown_columns(target).items() if name in theirs}
     places = [known.get(position) for position in range(target.next_position)]

@@ -1,11 +1,11 @@
-"""Catalogue leases: which version of the catalogue a transaction may use, and until which commit timestamp.
+"""Catalog leases: which catalog version a transaction may use, and until which commit timestamp.
 
 Rules D1-D6, D9. `DirectLeases` is the plain implementation: every transaction reads the version row under a shared
 lock (a snapshot reads it at its timestamp), so a DDL, which writes that row, conflicts with every user of the old
 version; no lease exists beyond the transaction. A leasing implementation answers from memory through `cached` and
 bounds the commit timestamp by [`not_before`, `not_after`].
 
-A lease knows what of the catalogue its user uses, so that DDL disturbs nobody else (rule D9).
+A lease tracks its user's catalog read set, so that DDL affects only transactions that use what it changes (rule D9).
 """
 
 from __future__ import annotations
@@ -27,14 +27,15 @@ ANY_TIME_MAX = Timestamp(2**63 - 1)
 
 
 class CatalogOutdatedError(RetryError):
-    """What a statement is about to use was changed, or is about to be: it has to be bound anew under a newer lease."""
+    """An object that a statement needs has changed or is about to. The statement must be rebound under a newer
+    lease."""
 
 
 class CatalogLease:
-    """The right to use one catalogue version; the user's final timestamp lies in [not_before, not_after] (rule D1).
+    """Permission to use a catalog version; the user's final timestamp lies in [not_before, not_after] (rule D1).
 
-    While the user runs, a later version may take the place of this one if all that is used is the same in both, and
-    `not_after` may grow (rules D3, D9): read them late.
+    While the user runs, a later version may replace this one if its read set is the same in both, and `not_after` may
+    grow (rules D3, D9). Read these attributes as late as possible.
     """
 
     __slots__ = ("_not_after", "catalog", "changes", "not_before", "noted", "planned", "version")
@@ -51,27 +52,27 @@ class CatalogLease:
         self.not_before = not_before
         self._not_after = not_after
         self.planned: dict[frozenset[LookupKey], Catalog] = {}
-        """What the plans use that were run, and where it was found. Each plan keeps its set, so that running it again
+        """The read sets of the plans that ran, each with its catalog. A plan reuses its set, so that running it again
         adds nothing."""
         self.noted: set[LookupKey] = set()
-        """What was looked up while statements ran."""
+        """The look-ups made during execution."""
         self.changes: frozenset[LookupKey] | None = None
-        """What its user's own DDL touches, once that is about to commit."""
+        """The write set of the user's own DDL, once it is about to commit."""
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
-        """Whether its user uses any of these."""
+        """Return whether the read set contains any of these keys."""
         return not self.noted.isdisjoint(touched) or any(not p.isdisjoint(touched) for p in self.planned)
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
-        """Whether a statement may begin to use these under this lease."""
+        """Return whether a statement may add these keys to the read set under this lease."""
         return True
 
     def is_newest(self) -> bool:
-        """Whether no change of the catalogue is known of or under way since it was taken."""
+        """Return whether no catalog change is known or in progress since the lease was acquired."""
         return True
 
     def is_outdated(self) -> bool:
-        """Whether something that its user uses was changed."""
+        """Return whether an object in the read set has changed."""
         return False
 
     @property
@@ -80,39 +81,40 @@ class CatalogLease:
         return self._not_after
 
     def is_usable(self) -> bool:
-        """Whether no DDL can have committed over it yet: then what a statement just read was of this catalogue."""
+        """Return whether no DDL can have committed over the lease yet, so that data just read matches this catalog."""
         return True
 
     def note_use(self, at: Timestamp) -> None:
-        """Something was shown, or may yet commit, at `at` without a commit wait (rule D4)."""
+        """Record that data was returned, or may still commit, at `at` without a commit wait (rule D4)."""
 
 
 class CatalogLeases(Protocol):
-    """A node's door to the catalogue."""
+    """A node's source of catalog leases."""
 
     def cached(self, age: Age | None) -> CatalogLease | None:
-        """A lease held by the node right now, without waiting (counts as an acquisition); None: use `acquire`."""
+        """Acquire a lease that the node already holds, without waiting. On None, call `acquire`."""
 
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
         """A lease for the transaction reading through `view`."""
 
     async def acquire_at(self, view: ReadView) -> CatalogLease:
-        """The catalogue as of a view in the past (rule S2); bounded by nothing, released by nothing."""
+        """Return the catalog as of a historical view (rule S2). This lease has no time limit and needs no release."""
 
     async def renew(self, lease: CatalogLease) -> CatalogLease:
-        """A lease of what is newest, which may be the same object; what the user uses so far is the same there. Raises
-        `RetryError` if it is not (rule D9)."""
+        """Return a lease on the newest version, possibly the same object. Raise `RetryError` if anything in the read
+        set differs there (rule D9)."""
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
-        """The user ended; `used_ts` is its s or c if it did no commit wait (rule D4), else 0."""
+        """Release a lease. `used_ts` is the snapshot or commit timestamp if there was no commit wait (rule D4), or
+        0."""
 
     async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
-        """Last step before the COMMIT of a transaction that did DDL, bound under `lease` (rule D2): raises the version
-        in it. Raises `RetryError` if what was used under the lease has changed since."""
+        """Increment the catalog version as the last step before a DDL transaction bound under `lease` commits (rule
+        D2). Raise `RetryError` if anything in the lease's read set has changed."""
 
 
 class DirectLeases:
-    """No leases: the version row is read in every transaction. Decoded catalogues are kept by version."""
+    """An implementation without leases: every transaction reads the version row. Catalogs are cached by version."""
 
     KEPT = 4
 
@@ -120,11 +122,11 @@ class DirectLeases:
         self._by_version: dict[int, Catalog] = {}
 
     def cached(self, age: Age | None) -> CatalogLease | None:
-        """Never: the version must be read by the transaction itself."""
+        """Return None, because the transaction must read the version itself."""
         return None
 
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
-        """Read the version through the view; decode the catalogue if it is a new one."""
+        """Read the version through the view; decode the catalog if it is a new one."""
         version = await read_version(view)
         catalog = self._by_version.get(version)
         if catalog is None:
@@ -135,11 +137,11 @@ class DirectLeases:
         return CatalogLease(catalog, version)
 
     async def acquire_at(self, view: ReadView) -> CatalogLease:
-        """The same: the view says when."""
+        """Acquire the catalog at the view's timestamp."""
         return await self.acquire(None, view)
 
     async def renew(self, lease: CatalogLease) -> CatalogLease:
-        """Never needed: the version cannot change under its user."""
+        """Return the same lease, because the version cannot change under its user."""
         return lease
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:

@@ -1,4 +1,4 @@
-"""Which partition of a table takes a key, and which may hold keys that meet a condition."""
+"""Partition bounds: finding the partition of a key, and pruning partitions by a condition."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.hashing import partition_hash
 
 Point = tuple[tuple[Any, ...], ...]
-"""A key, or an end of a range, as it is compared: for each part (-1,), (0, value) or (1,)."""
+"""A key or range bound in comparable form. Each part is (-1,), (0, value) or (1,)."""
 
 _ENDLESS: Final = {"MINVALUE": (-1,), "MAXVALUE": (1,)}
 
@@ -33,16 +33,16 @@ def datum_value(type_: SqlType, datum: Datum) -> Any:
 
 
 class PartitionBounds:
-    """The partitions of one table, by id."""
+    """The bounds of one table's partitions, which are identified by id."""
 
     def __init__(self, table: TableDesc, children: Sequence[TableDesc]) -> None:
         self.strategy, self.types = table.strategy, key_types(table)
         self._forms = [sort_key(type_) for type_ in self.types]
         self.default = self._null = 0
         self._spans: list[tuple[Point, Point, int]] = []
-        """In order, without their upper ends. A value of a list is a span of its own."""
+        """The sorted spans, with exclusive upper ends. Each list value is a span of its own."""
         self.hashed: dict[int, dict[int, int]] = {}
-        """By modulus and remainder."""
+        """Hash partitions by modulus and remainder."""
         for child in children:
             bound = child.bound
             assert bound is not None
@@ -76,7 +76,7 @@ class PartitionBounds:
         return tuple(dict.fromkeys(filter(None, found)))
 
     def find(self, key: Sequence[Any]) -> int:
-        """The one that takes a key; 0 if none does."""
+        """Return the partition for a key, or 0 if there is none."""
         if self.strategy == "hash":
             number = partition_hash(self.types, key)
             return max((some.get(number % modulus, 0) for modulus, some in self.hashed.items()), default=0)
@@ -90,7 +90,7 @@ class PartitionBounds:
         return [one for low, high, one in self._spans if low < end and start < high]
 
     def may_hold(self, operator: str, value: Any) -> set[int]:
-        """Those that may have a key whose first part compares so with the value."""
+        """Return the partitions that may hold a key whose first part satisfies `operator` against `value`."""
         if value is None:
             return set()
         if operator == "=" and len(self.types) == 1:
@@ -101,7 +101,7 @@ class PartitionBounds:
         return {*self._within(start, end), self.default}
 
     def overlapping(self, bound: PartitionBound) -> int:
-        """One that takes a key of this bound, or is the default as well; 0 if there is none."""
+        """Return a partition that overlaps this bound, or 0. Two default partitions count as overlapping."""
         if bound.is_default:
             return self.default
         found = [one for span in self.spans(bound) for one in self._within(*span)]
@@ -112,12 +112,13 @@ class PartitionBounds:
 
 
 def _after(point: Point) -> Point:
-    """What follows all that begins so."""
+    """Return a point after all points with this prefix."""
     return (*point, (2,))
 
 
 def division_of(catalog: Catalog, table: TableDesc) -> PartitionBounds:
-    """Made once per catalogue version. The partitions are not noted: no bound changes unless the table does."""
+    """Return a table's bounds, cached per catalog version. The partitions stay out of the read set, because no bound
+    changes unless the table does."""
     found = catalog.derived.get(("division", table.id))
     if not isinstance(found, PartitionBounds):
         found = catalog.derived["division", table.id] = PartitionBounds(

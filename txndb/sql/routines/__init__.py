@@ -1,1 +1,1 @@
-"""Running the functions, procedures and triggers that users made."""
+"""Execution of user-defined functions, procedures and triggers."""

@@ -1,10 +1,10 @@
-"""Statements inside statements: what the functions of one session share while they run.
+"""Nested statements: the state that one session's running functions share.
 
 Invariants:
-1. All run in the transaction of the outermost statement, on its task, and `bridged`.
-2. Whatever they use of the catalogue is used in that transaction, as by any statement (rule D9).
+1. All functions run in the transaction of the outermost statement, on its task, and `bridged`.
+2. Their catalog look-ups join that transaction's read set, like those of any statement (rule D9).
 3. A statement does not see what is written while it runs; nor do the functions it calls, unless they are volatile.
-4. No definition of a table changes under a statement that is using it (55006).
+4. A table's definition cannot change while a statement is using the table (55006).
 """
 
 from __future__ import annotations
@@ -46,46 +46,46 @@ from txndb.txn.api import ReadView
 T = TypeVar("T")
 
 STEPS_A_TURN: Final = 500
-"""Statements of PL/pgSQL before the node's other work, and a cancel, have a turn: about a millisecond."""
+"""How many PL/pgSQL statements run before yielding to other tasks and cancel requests: about a millisecond."""
 STEPS_OF_SQL: Final = 25
 NOTICES_MAX: Final = 100_000
 CONTEXT_LINES_MAX: Final = 50
 
 
 class Running(NamedTuple):
-    """A statement that is under way."""
+    """A running statement."""
 
     x: ExecContext
     relations: Collection[int] | None
-    """What it reads or changes; None for DDL."""
+    """The relations that it reads or modifies, or None for DDL."""
     subqueries: dict[Any, Any]
 
 
 class CallStack:
-    """One session's."""
+    """The running functions and statements of one session."""
 
     block: Block
-    """The transaction, while anything runs."""
+    """The transaction, which is valid while anything runs."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self.context = session.context
         self.running: list[Running] = []
         self.view: ReadView | None = None
-        """What a function that is not volatile reads; None: the transaction as it is."""
+        """The view that a non-volatile function reads. None means the transaction's current state."""
         self.places: list[Callable[[], str]] = []
-        """Where each of the functions under way is."""
+        """For each running function, a callable that describes its position."""
         self.steady = 0
-        """How many of those are not volatile."""
+        """The number of running functions that are not volatile."""
         self.cursors_named = 0
         self.looped: list[Cursor] = []
-        """The cursors that loops are going through."""
+        """The cursors that loops are iterating over."""
         self.commits = 0
-        """Those that procedures have made."""
+        """The number of commits that procedures have made."""
         self._steps = 0
 
     def step(self, count: int = 1) -> None:
-        """Count work that waits for nothing."""
+        """Count CPU-only work, and yield to other tasks at intervals."""
         self._steps += count
         if self._steps >= STEPS_A_TURN:
             self._steps = 0
@@ -94,19 +94,19 @@ class CallStack:
                 self.block.check_not_ended()
 
     def notice(self, severity: str, error: TxndbError) -> None:
-        """RAISE of less than an exception. They are kept until the statement ends."""
+        """Queue a notice for a RAISE below EXCEPTION level. Notices are buffered until the statement ends."""
         if len(self.session.notices) >= NOTICES_MAX:
             raise LimitError(f"a statement may raise at most {NOTICES_MAX} notices")
         self.session.notice(severity, error.code, error.message, error.hint, error.detail)
 
-    # --- the catalogue
+    # --- the catalog
 
     def catalog(self) -> Catalog:
-        """As it is now, and noting."""
+        """Return the current catalog, with its look-ups tracked."""
         return self.context.look_into(self.block.bound() or wait(self.block.current_catalog()), self.block)
 
     def kept(self, key: object, make: Callable[[BindContext], T]) -> T:
-        """What `make` gives, made once for a catalogue and role; what it has looked up is used from here on."""
+        """Return the result of `make`, cached per catalog and role. Its look-ups join the transaction's read set."""
         block, context = self.block, self.context
         while True:
             catalog = block.bound() or wait(block.current_catalog())
@@ -128,7 +128,7 @@ class CallStack:
             wait(block.renew())
 
     def convert(self, value: Any, source: SqlType, target: Declared) -> Any:
-        """A value as it is assigned to something of that type."""
+        """Convert a value as an assignment to the target type does."""
         wanted = target.type
         if value is None:
             if not target.domain_id:
@@ -145,14 +145,14 @@ class CallStack:
         return self.kept((source, target), lambda st: converter(st, source, target))(value, self.context.env)
 
     def plan(self, source: Source) -> Planned:
-        """A statement's plan, which may run at once."""
+        """Return a statement's plan, ready to run."""
         catalog, found = wait(self.session.planner.planned(source, self.block))
         if found.plan.as_of is not None:
             raise FeatureNotSupportedError("AS OF SYSTEM TIME is not supported in a function")
         return Planned(found, catalog, self.context.info)
 
     def is_current(self, planned: Planned) -> bool:
-        """Whether a plan that was kept may run."""
+        """Return whether a cached plan is still valid."""
         catalog, found = self.block.bound(), planned.found
         return (
             catalog is not None
@@ -166,7 +166,7 @@ class CallStack:
     # --- statements
 
     def run(self, found: Executable, values: Sequence[Any], wanted: int = 0) -> tuple[int, list[Any]]:
-        """A planned statement; of a query the `wanted` first rows are enough."""
+        """Run a planned statement. A query may stop after the first `wanted` rows."""
         if found.locks:
             self.block.write_txn(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
         self.step(STEPS_OF_SQL)
@@ -175,7 +175,7 @@ class CallStack:
         return wait(found.first(x, wanted) if wanted else found.run(x))
 
     def utility(self, source: Source, values: Sequence[Any]) -> Result:
-        """Any other statement."""
+        """Run a utility statement."""
         node, session = source.node, self.session
         assert node is not None
         if isinstance(node, _NOT_IN_FUNCTIONS):
@@ -199,7 +199,7 @@ class CallStack:
                     raise in_use(what, old.name)
 
     def share_catalog(self) -> None:
-        """The statements under way go on with the catalogue as it is now."""
+        """Switch the running statements to the current catalog."""
         catalog = self.catalog()
         for running in self.running:
             if running.relations is not None:
@@ -207,7 +207,7 @@ class CallStack:
 
     @contextmanager
     def settings(self, settings: Sequence[tuple[str, str]]) -> Iterator[None]:
-        """A function's SET clauses. A plain SET inside outlasts them, SET LOCAL does not."""
+        """Apply a function's SET clauses. A plain SET in the function outlasts them, but SET LOCAL does not."""
         own = self.context.settings
         names = [name.lower() for name, _ in settings]
         names += [ROLE] * (AUTHORIZATION in names)
@@ -225,8 +225,8 @@ class CallStack:
 
     @contextmanager
     def maintaining(self, catalog: Catalog, owner_id: int) -> Iterator[None]:
-        """Work on another role's table or view. Its functions run with its rights, and leave nothing behind that would
-        run with this session's: they do not write, and what they set is undone."""
+        """Act as the owner of another role's table or view. Its functions run with the owner's privileges, and leave
+        nothing behind that would run with this session's: they cannot write, and their settings are undone."""
         if owner_id == self.context.info.role_id:
             yield
             return
@@ -245,9 +245,9 @@ class CallStack:
             self.session.transactions.settings_changed()
 
     def attempt(self, work: Callable[[], T], catches: Callable[[TxndbError], bool]) -> T | TxndbError:
-        """What `work` gives; or its error if that is caught, with all that it did undone. That the transaction is lost
-        or the statement cancelled is never caught. Nor is any error once a lock is known to be lost (rule K7); a loss
-        that is not known yet fails the commit, as after any read."""
+        """Return the result of `work`, or undo its effects and return its error if `catches` accepts it. A lost
+        transaction or a cancel is never caught, nor is any error once a lock is known to be lost (rule K7). A loss that
+        is not yet known fails the commit, as after any read."""
         block = self.block
         with self.savepoint() as undo:
             locks = block.savepoints[-1].locks
@@ -269,7 +269,7 @@ class CallStack:
 
     @contextmanager
     def savepoint(self) -> Iterator[Callable[[], None]]:
-        """One without a name, and what goes back to it."""
+        """Open an unnamed savepoint, and yield a function that rolls back to it."""
         block, settings, queries = self.block, self.context.settings, self.session.queries
         depth = len(block.savepoints)
 
@@ -290,7 +290,7 @@ class CallStack:
             queries.keep_released(depth)
 
     def next_transaction(self, *, commit: bool) -> None:
-        """COMMIT or ROLLBACK in a procedure. The cursors of its loops go on."""
+        """Run COMMIT or ROLLBACK in a procedure. The cursors of its loops stay open."""
         transactions, queries = self.session.transactions, self.session.queries
         going_on = {name: cursor for name, cursor in queries.cursors.items() if cursor in self.looped}
         self.block.check_lease()
@@ -301,12 +301,12 @@ class CallStack:
         queries.cursors |= going_on
 
     def backtrace(self) -> str:
-        """Where the functions under way are, the innermost first."""
+        """Return the positions of the running functions, innermost first."""
         return "\n".join(place() for place in self.places[: -CONTEXT_LINES_MAX - 1 : -1])
 
 
 def in_use(what: str, table: str) -> SqlError:
-    """Invariant 4."""
+    """Build the error for a violation of invariant 4."""
     return sql_error(
         "55006", f'cannot {what} "{table}" because it is being used by active queries in this session'
     )

@@ -1,4 +1,4 @@
-"""A function made ready for the types of a call: its statements are planned as they are first reached, and kept."""
+"""A function compiled for the argument types of a call. Its statements are planned on first use and cached."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from txndb.sql.types.core import UNKNOWN, SqlType
 from txndb.sql.types.nested.records import class_of
 
 Convert = Callable[[Any, Any], Any]
-"""(value, evaluation context) -> value."""
+"""A conversion: (value, evaluation context) -> value."""
 
 
 class Planned:
-    """A statement of a function, for one catalogue, role, search path and shape of its row variables."""
+    """The plan of a function's statement for one catalog, role, search path and shape of its row variables."""
 
     __slots__ = ("derived", "evaluate", "found", "made", "rights_key", "search_path")
 
@@ -38,9 +38,9 @@ class Planned:
         self.derived = catalog.derived
         self.search_path, self.rights_key = info.search_path, info.rights_key
         self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])
-        """The class of its rows; None if it gives none."""
+        """The class of the result rows, or None if there is no result."""
         self.evaluate = _evaluator(found.plan)
-        """Of a single expression that reads no table: `((), variables, env) -> (value,)`."""
+        """A fast path for a single expression that reads no table: `((), variables, env) -> (value,)`."""
 
 
 def _evaluator(plan: Plan) -> Callable[[Any, Sequence[Any], Any], Any] | None:
@@ -53,7 +53,7 @@ def _evaluator(plan: Plan) -> Callable[[Any, Sequence[Any], Any], Any] | None:
 
 
 class CompiledRoutine:
-    """Shared by the sessions of a node, and dropped with its catalogue."""
+    """A compiled routine. A node's sessions share it, and it is dropped with its catalog version."""
 
     def __init__(self, function: FunctionDesc, body: BoundBody, result: SqlType) -> None:
         self.function = function
@@ -66,7 +66,7 @@ class CompiledRoutine:
         self._rows: dict[pl.Sql, list[int]] = {}
 
     def rows_in(self, sql: pl.Sql) -> list[int]:
-        """The row variables that a statement may name: its plan depends on what they hold."""
+        """Return the row variables that a statement may refer to. Its plan depends on their contents."""
         found = self._rows.get(sql)
         if found is None:
             slots = sorted(set(sql.slots.values()))
@@ -77,7 +77,7 @@ class CompiledRoutine:
 
 
 def converter(st: BindContext, source: SqlType, target: Declared) -> Convert:
-    """What assigning does to a value. Rows go field by field: what is missing is NULL, what is more is dropped."""
+    """Build an assignment conversion. Rows convert by field: missing fields are NULL and extra ones are dropped."""
     value: Expr = Param(source, 0)
     if source.fields and (wanted := fields_of(st.catalog, target.type)):
 

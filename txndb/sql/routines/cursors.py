@@ -1,5 +1,5 @@
-"""The cursors of PL/pgSQL. They are the session's, under the name that their variable holds, so that a function can
-hand one to its client. All rows are read at OPEN."""
+"""PL/pgSQL cursors. They belong to the session, under the name that their variable holds, so that a function can return
+one to its client. All rows are read at OPEN."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def _all_at_once(rows: list[Any]) -> AsyncIterator[list[Any]]:
 
 
 def open_cursor(frame: Activation, step: pl.Open) -> None:
-    """OPEN."""
+    """Run OPEN."""
     nesting = frame.nesting
     opened, name = nesting.session.queries.cursors, _name(frame, step.slot)
     if name in opened:
@@ -65,7 +65,7 @@ def row_class(cursor: Cursor) -> type[Record]:
 
 
 def fetch_rows(frame: Activation, step: pl.Fetch) -> int:
-    """FETCH or MOVE; how many rows it passed."""
+    """Run FETCH or MOVE, and return the number of rows passed."""
     cursor = cursor_of(frame, step.slot)
     count = frame.value(step.count, INT4) if isinstance(step.count, pl.Sql) else step.count
     if count is None and step.count is not None:
@@ -77,6 +77,6 @@ def fetch_rows(frame: Activation, step: pl.Fetch) -> int:
 
 
 def close_cursor(frame: Activation, slot: int) -> None:
-    """CLOSE."""
+    """Run CLOSE."""
     cursor_of(frame, slot)
     wait(cursors.close(frame.nesting.session.queries.cursors, frame.values[slot]))

@@ -1,4 +1,4 @@
-"""DDL that may call users' functions: for defaults, checks and indexes, in queries, and as triggers of TRUNCATE."""
+"""DDL that may call user-defined functions: in defaults, checks, indexes, queries and TRUNCATE triggers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from txndb.sql.routines.call_stack import in_use
 
 
 async def run_with_functions(c: DdlContext, node: ast.Statement) -> Outcome:
-    """`run_ddl`. Functions know the catalogue from before it: they must not write to a table that it changes."""
+    """Call `run_ddl`. Functions see the catalog from before the DDL, so they must not write to a table it changes."""
     before = c.catalog
     with watching(c.x) as written:
         outcome: Outcome = await c.env.routines.entered(c.x, partial(run_ddl, c, node), None)
@@ -26,7 +26,7 @@ async def run_with_functions(c: DdlContext, node: ast.Statement) -> Outcome:
 
 
 async def before_truncate(c: DdlContext, node: ast.Truncate) -> ExecContext:
-    """Fire the BEFORE triggers; the context in which those AFTER wait to be settled."""
+    """Fire the BEFORE triggers, and return the context in which the AFTER triggers are queued."""
     tables = truncated_tables(c, node)
 
     async def fire() -> None:

@@ -27,7 +27,7 @@ from txndb.sql.types.nested.records import Record, class_of, field_types, type_o
 
 
 class Answer(NamedTuple):
-    """What a statement gave. `made` is the class of its rows, None where it has no result."""
+    """A statement's result. `made` is the class of its rows, or None if it returns none."""
 
     affected: int
     rows: list[Any]
@@ -35,7 +35,7 @@ class Answer(NamedTuple):
 
 
 class Activation:
-    """`may_commit`: whether nothing but CALL and DO lies between it and a client without a transaction."""
+    """The frame of one call. `may_commit` means that only CALL and DO separate it from a client in autocommit."""
 
     def __init__(self, nesting: CallStack, program: CompiledRoutine, *, may_commit: bool = False) -> None:
         self.nesting = nesting
@@ -48,7 +48,7 @@ class Activation:
     # --- plans
 
     def _type_now(self, slot: int) -> SqlType:
-        """A row variable has the fields of what it holds; its type may have changed since that was made."""
+        """Return a variable's type. A row variable has the fields of its value, whose type may have changed since."""
         declared, value = self.declared[slot].type, self.values[slot]
         if value is None or declared.kind != "record":
             return declared
@@ -89,19 +89,19 @@ class Activation:
         return rows[0][0] if rows else None, types[0]
 
     def value(self, sql: pl.Sql, wanted: SqlType) -> Any:
-        """An expression as a value of that type."""
+        """Evaluate an expression and convert it to the wanted type."""
         value, type_ = self.evaluate(sql)
         return value if type_ is wanted else self.nesting.convert(value, type_, Declared(wanted))
 
     def text(self, sql: pl.Sql) -> str | None:
-        """An expression as it is printed."""
+        """Evaluate an expression and format it as text."""
         value, type_ = self.evaluate(sql)
         return None if value is None else format_text(type_, value, self.env)
 
     # --- statements
 
     def query(self, sql: pl.Sql | pl.Dynamic, wanted: int = 0) -> Answer:
-        """Run a statement; of a query the `wanted` first rows are enough."""
+        """Run a statement. A query may stop after the first `wanted` rows."""
         if isinstance(sql, pl.Dynamic):
             return self._dynamic(sql)
         if isinstance(sql.node, PLANNED):
@@ -116,7 +116,7 @@ class Activation:
         return rows, made
 
     def _must_be_volatile(self, what: str) -> None:
-        """Nor may those that call it be otherwise: their statement counts on nothing being written under it."""
+        """Raise unless this function and its callers are volatile. Otherwise their statement relies on no writes."""
         if self.nesting.steady:
             raise FeatureNotSupportedError(f"{what} is not allowed in a non-volatile function")
 
@@ -144,7 +144,7 @@ class Activation:
         return Answer(int(count) if count.isdigit() else len(result.rows), result.rows, made)
 
     def _dynamic(self, sql: pl.Dynamic) -> Answer:
-        """EXECUTE: of the variables it sees the transition tables alone."""
+        """Run EXECUTE. Of the function's variables, it sees only the transition tables."""
         text = self.text(sql.text)
         if text is None:
             raise sql_error("22004", "query string argument of EXECUTE is null")
@@ -165,7 +165,9 @@ class Activation:
                 or not isinstance(node, PLANNED)
                 or any(isinstance(n, ast.Param) and n.index > len(given) for n in nodes_in(node))
             ):
-                source.variables = Variables(slots, len(sql.using))  # the others share the node's plans
+                source.variables = Variables(
+                    slots, len(sql.using)
+                )  # other statements share the node's plan cache
             if isinstance(node, PLANNED):
                 answer = self._run(self.nesting.plan(source), values, 0)
             else:
@@ -175,11 +177,11 @@ class Activation:
     # --- variables
 
     def variable(self, slot: int) -> pl.Variable:
-        """Its declaration."""
+        """Return a variable's declaration."""
         return cast(pl.Routine, self.program.body.code).variables[slot]
 
     def assign(self, place: pl.Place, value: Any, type_: SqlType) -> None:
-        """Give a variable, or a field of one, a value of that type."""
+        """Assign a value of type `type_` to a variable or to one of its fields."""
         slot = place.slot
         if place.field:
             self._assign_field(place, value, type_)
@@ -212,7 +214,7 @@ class Activation:
         self.values[place.slot] = with_field(made, at, row, self.nesting.convert(value, type_, declared))
 
     def assign_row(self, places: Sequence[pl.Place], row: Sequence[Any] | None, made: type[Record]) -> None:
-        """INTO: a row variable takes all columns, others one each. No row is one of NULLs."""
+        """Assign for INTO: a row variable takes all columns, and others one each. A missing row assigns NULLs."""
         if row is None:
             row = [None] * len(made.types)
         first = places[0]
@@ -223,13 +225,13 @@ class Activation:
             self.assign(place, *((row[at], made.types[at]) if at < len(row) else (None, UNKNOWN)))
 
     def set_found(self, found: bool) -> None:
-        """FOUND."""
+        """Set the variable FOUND."""
         self.values[self.program.body.given.numbered] = found
 
     # --- results
 
     def must_fit(self, types: Sequence[SqlType], message: str) -> None:
-        """42804 unless rows of these types are what the function returns."""
+        """Raise 42804 unless rows of these types match the function's result type."""
         result = self.program.result.type
         wanted = (
             [t for _, t in fields_of(self.nesting.catalog(), result)] if result.kind == "record" else [result]
@@ -239,12 +241,12 @@ class Activation:
             raise sql_error("42804", message, detail=detail)
 
     def must_have_width(self, count: int) -> None:
-        """42804 unless the rows that the function returns have so many fields."""
+        """Raise 42804 unless the function's result rows have `count` fields."""
         if len(fields_of(self.nesting.catalog(), self.program.result.type)) not in (0, count):
             raise sql_error("42804", "function return row and query-specified return row do not match")
 
     def result(self, value: Any, type_: SqlType) -> Any:
-        """A value as the function returns it."""
+        """Convert a value to the function's result type."""
         row = self.nesting.convert(value, type_, self.program.result)
         outputs = self.program.function.outputs
         if row is not None and len(outputs) > 1:
@@ -255,7 +257,7 @@ class Activation:
 
 
 def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Any:
-    """The result of a function in SQL: the first row of its last statement, or all of them."""
+    """Run a SQL function, and return the first row of its last statement, or all rows for a set."""
     function, result = frame.program.function, frame.program.result.type
     for sql in statements if result == VOID else statements[:-1]:
         frame.query(sql)

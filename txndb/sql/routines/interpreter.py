@@ -1,7 +1,7 @@
-"""PL/pgSQL, run by walking its tree.
+"""A tree-walking interpreter for PL/pgSQL.
 
-Each statement has a method, which gives None, or the EXIT, CONTINUE or RETURN that is on its way out. The code is plain
-Python: where SQL has to wait it does so in place (`sql.bridge`).
+Each statement has a method, which returns None or the EXIT, CONTINUE or RETURN that is propagating. The code is
+synchronous Python: where SQL has to wait, it waits in place (`sql.bridge`).
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _NOT_OTHERS: Final = ("57014", "P0004")
 
 
 class Interpreter:
-    """One call's."""
+    """The interpreter state of one call."""
 
     def __init__(self, frame: Activation, routine: pl.Routine) -> None:
         self.frame = frame
@@ -56,7 +56,7 @@ class Interpreter:
         self._returned: list[tuple[Any]] = []
 
     def where(self) -> str:
-        """A line of an error's context."""
+        """Return this call's line for an error's context."""
         function = self._function
         name = (
             signature_of(self._nesting.context.functions.catalog, function) if function.id else function.name
@@ -64,7 +64,7 @@ class Interpreter:
         return f"PL/pgSQL function {name} line {self._at.line} at {self._at.title}"
 
     def run(self) -> Any:
-        """The function's result; of one that returns a set, rows of one column."""
+        """Run the function and return its result. A set is returned as rows of one column."""
         self.frame.set_found(False)
         self._block(self._routine.block)
         if self._function.returns_set:
@@ -132,7 +132,7 @@ class Interpreter:
     # --- loops
 
     def _loop(self, step: pl.While | pl.For, rounds: Iterator[object]) -> tuple[Leaving, bool]:
-        """What leaves more than the loop, and whether there was a round."""
+        """Run a loop. Return the jump that propagates beyond it, if any, and whether the body ran."""
         any_round = False
         for _ in rounds:
             any_round = True
@@ -253,7 +253,7 @@ class Interpreter:
             frame.assign(place, row[at], row.types[at])
 
     def _written(self, sql: pl.Sql, argument: ast.Expr | None) -> pl.Place:
-        """Where an output of a procedure goes."""
+        """Return the variable that receives a procedure's output argument."""
         node = argument.value if isinstance(argument, ast.NamedArg) else argument
         parts = (
             node.parts

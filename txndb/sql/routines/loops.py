@@ -1,4 +1,4 @@
-"""What FOR and FOREACH go through. Each generator gives the loop's variables their next values, and yields."""
+"""Iteration for FOR and FOREACH. Each generator assigns the next values to the loop variables, and yields."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txndb.sql.types.ordering import shape
 
 
 def rounds_of(frame: Activation, step: pl.For) -> Generator[None, None, None]:
-    """Once for each round."""
+    """Return a generator that yields once per iteration."""
     match step.over:
         case pl.Counting():
             return _numbers(frame, step.places[0].slot, step.over)

@@ -1,1 +1,1 @@
-"""Who may do what: lists of rights, what a role may by them, and what passwords are tested by."""
+"""Access control: ACLs, privilege checks and password verifiers."""

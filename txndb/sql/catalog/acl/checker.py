@@ -1,7 +1,7 @@
-"""What one role may do in one database. Every decision on a right is made here.
+"""Privilege checks for one role in one database. Every decision on a privilege is made here.
 
-Whatever it looks at is noted as used (rule D9), so that a plan, and the transaction that runs it, outlive no right that
-they rest on. A role that was dropped may do nothing.
+All look-ups join the read set (rule D9), so neither a plan nor the transaction that runs it outlives a privilege that
+it relies on. A dropped role has no privileges.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def role_name(catalog: Catalog, role_id: int) -> str:
 
 
 def as_in(catalog: Catalog, database_id: int, found: T) -> T:
-    """The schema `public` with the owner and rights that it has in a database; anything else as it is."""
+    """Return the schema `public` with its owner and ACL in the given database, and any other object unchanged."""
     if found.id == PUBLIC_SCHEMA_ID and isinstance(
         database := catalog.role_or_database(database_id), DatabaseDesc
     ):
@@ -55,7 +55,7 @@ def as_in(catalog: Catalog, database_id: int, found: T) -> T:
 
 
 class AclChecker:
-    """By one catalogue. `role_id` PUBLIC: what everybody may."""
+    """Checks one role's privileges against one catalog. `role_id` may be PUBLIC."""
 
     def __init__(self, catalog: Catalog, database_id: int, role_id: int) -> None:
         self.catalog = catalog
@@ -66,7 +66,7 @@ class AclChecker:
         )
 
     def of(self, role_id: int) -> AclChecker:
-        """That of another role."""
+        """Return the checker for another role."""
         return self if role_id == self.role_id else AclChecker(self.catalog, self.database_id, role_id)
 
     # --- roles
@@ -86,12 +86,12 @@ class AclChecker:
 
     @cached_property
     def memberships(self) -> dict[int, RoleDesc]:
-        """Itself and the roles that it is in, directly or not."""
+        """The role itself and all roles that it is a direct or indirect member of."""
         return self._reached(inheriting=False)
 
     @cached_property
     def grantees(self) -> list[int]:
-        """Those whose rights it has without SET ROLE, the nearest first."""
+        """The roles whose privileges this role has without SET ROLE, nearest first."""
         found = self._reached(inheriting=True)
         return [*found, PUBLIC] if found or self.role_id == PUBLIC else []
 
@@ -103,7 +103,7 @@ class AclChecker:
             raise sql_error("42501", f'must be member of role "{role.name}"')
 
     def acts_for(self, role_id: int) -> bool:
-        """Whether it has that role's rights."""
+        """Return whether this role has the privileges of the given role."""
         return self.superuser or role_id in self.grantees
 
     def administers(self, role_id: int) -> bool:
@@ -114,7 +114,7 @@ class AclChecker:
         )
 
     def has_attribute(self, name: str) -> bool:
-        """CREATEDB or CREATEROLE, which nobody inherits."""
+        """Return whether the role has CREATEDB or CREATEROLE. These attributes are not inherited."""
         return self.superuser or getattr(self.catalog.by_id(self.role_id), name, False)
 
     def must_be_superuser(self, to: str) -> None:
@@ -131,11 +131,11 @@ class AclChecker:
             raise sql_error("42501", f"must be owner of {called or f'{noun(found)} {found.name}'}")
 
     def given(self, acl: Acl, *, options: bool = False) -> str:
-        """The letters that a list gives it, or lets it pass on."""
+        """Return the privilege letters that an ACL grants to this role, or with `options` its grant options."""
         return "".join(i.options if options else i.rights for i in acl if i.grantee_id in self.grantees)
 
     def rights(self, found: Owned, *, options: bool = False) -> str:
-        """The same of a whole object."""
+        """Return the role's privilege letters, or grant options, on a whole object."""
         kind = kind_of(found)
         if self.superuser or (options and self.owns(found)):
             return ALL[kind]
@@ -152,18 +152,18 @@ class AclChecker:
             raise denied(found)
 
     def has_columns(self, found: TableDesc | ViewDesc, right: str, positions: Collection[int]) -> bool:
-        """On all of these columns; without positions, on any one."""
+        """Return whether the role has a privilege on all of these columns, or on any column if none are given."""
         if self.has(found, right):
             return True
         allowed = {column.position for column in found.columns if right in self.given(column.acl)}
         return bool(allowed) and allowed.issuperset(positions)
 
     def may_see(self, table: TableDesc, positions: Collection[int]) -> bool:
-        """Whether a message may show these columns of any of its rows."""
+        """Return whether an error message may show these columns of any row of the table."""
         if self.superuser:
             return True
         tables = [table]
-        for one in tables:  # which grows
+        for one in tables:  # the list grows during the loop
             tables += [up for up in map(self.catalog.by_id, one.parent_ids) if isinstance(up, TableDesc)]
         readable = self.has_columns(table, SELECT, positions) or (
             table.bound is not None and any(self.has(one, SELECT) for one in tables)
@@ -171,7 +171,7 @@ class AclChecker:
         return readable and not any(map(self.is_under_policies, tables))
 
     def is_under_policies(self, table: TableDesc) -> bool:
-        """Whether row-level security restricts it there."""
+        """Return whether row-level security restricts this role on the table."""
         if not table.row_security or self.superuser:
             return False
         bypasses = getattr(self.catalog.role_or_database(self.role_id), "bypassrls", False)

@@ -1,7 +1,7 @@
-"""The catalogue of the past with the rights of today, for AS OF SYSTEM TIME: no right comes back by naming a time.
+"""A historical catalog with current privileges, so that AS OF SYSTEM TIME cannot restore a revoked privilege.
 
-What is gone, and a view or function that has another definition or owner by now, is for superusers. So is a view or
-SECURITY DEFINER function that leads to it: it might lend a superuser's rights.
+Only superusers may use a dropped object, or a view or function whose definition or owner has changed since. The same
+holds for a view or SECURITY DEFINER function that reaches one, because it might lend a superuser's privileges.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog
 
 NOT_FOR_THE_PAST: Final = ""
-"""In the place of a policy's condition: its tables and functions of then might let in who is kept out today."""
+"""Replaces a policy's condition, whose historical tables and functions might admit a role that is now excluded."""
 _RIGHTS: Final = ("owner_id", "acl", "public_owner_id", "public_acl", "row_security", "forces_row_security")
 _DEFINING: Final = ("owner_id", "query", "options", "body", "security", "settings")
 
@@ -44,12 +44,12 @@ def with_rights_of(today: Catalog, past: Catalog) -> Catalog:
 
 
 def _closed(past: Catalog, today: Catalog) -> set[int]:
-    """The relations and functions that are for superusers."""
+    """Return the ids of the relations and functions that only superusers may use."""
     named = [d for d in past.descriptors.values() if isinstance(d, TableDesc | ViewDesc | FunctionDesc)]
     reached = [was for was in named if _is_outdated(was, today.descriptors.get(was.id))]
     closed = {one.id for one in reached}
     others = {d.id: d for d in named if d.id not in closed and not isinstance(d, TableDesc)}
-    for below in reached:  # which grows
+    for below in reached:  # the list grows during the loop
         for above in [one for one in others.values() if _may_use(one, below)]:
             reached.append(others.pop(above.id))
             if isinstance(above, ViewDesc) or above.security != "invoker":
@@ -64,7 +64,7 @@ def _is_outdated(was: Descriptor, now: Descriptor | None) -> bool:
 
 
 def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | FunctionDesc) -> bool:
-    """Of a quoted body only the words are known, and with EXECUTE it can name anything."""
+    """Return whether `above` may use `below`. A quoted body is searched by word, and with EXECUTE may use anything."""
     if isinstance(above, ViewDesc) or above.form or above.aggregate or above.database_id != below.database_id:
         return below.id in above.uses
     word = re.escape(below.name.replace('"', '""'))

@@ -1,7 +1,7 @@
-"""Lists of rights as values: which rights a kind of object has, what it begins with, giving and taking.
+"""ACLs as values: the privileges of each kind of object, default ACLs, granting and revoking.
 
 Invariants:
-1. A list has one item for a grantee and a grantor, none without rights, and letters in the order of `LETTERS`.
+1. An ACL has at most one item per grantee and grantor, no empty item, and letters in the order of `LETTERS`.
 2. The owner may always grant; no item has to say so.
 """
 
@@ -69,12 +69,12 @@ _KINDS: Final[dict[type, str]] = {
 
 
 def kind_of(found: Owned) -> str:
-    """Its key in `ALL`."""
+    """Return the object's key in `ALL`."""
     return _KINDS[type(found)]
 
 
 def noun(found: Owned) -> str:
-    """What messages call it."""
+    """Return the word for the object's kind in messages."""
     if isinstance(found, FunctionDesc):
         return found.kind
     if isinstance(found, ViewDesc):
@@ -88,7 +88,7 @@ def ordered(letters: Iterable[str], without: str = "") -> str:
 
 
 def first_acl(kind: str, owner_id: int) -> Acl:
-    """What an object begins with."""
+    """Return the built-in default ACL for a kind of object."""
     own = AclItem(owner_id, owner_id, ALL[kind])
     return (AclItem(PUBLIC, owner_id, _OF_EVERYBODY[kind]), own) if kind in _OF_EVERYBODY else (own,)
 
@@ -101,7 +101,7 @@ def acl_of(found: Owned) -> Acl:
 
 
 def new_acl(database: DatabaseDesc, made: Owned) -> Acl | None:
-    """By ALTER DEFAULT PRIVILEGES."""
+    """Return a new object's ACL under ALTER DEFAULT PRIVILEGES, or None if it is the built-in default."""
     first = first_acl(kind_of(made), made.owner_id)
     own = {
         d.schema_id: d.acl
@@ -117,7 +117,7 @@ def by_grantee(acl: Acl) -> Acl:
 
 
 def merged(items: Iterable[AclItem]) -> Acl:
-    """A list that gives what these do (invariant 1)."""
+    """Merge items into a normalized ACL (invariant 1)."""
     found: dict[tuple[int, int], AclItem] = {}
     for item in items:
         key = item.grantee_id, item.grantor_id
@@ -127,7 +127,7 @@ def merged(items: Iterable[AclItem]) -> Acl:
 
 
 def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, cascade: bool) -> Acl:
-    """Without an item's rights and options, and what its grantee passed on and may grant no longer (else 2BP01)."""
+    """Revoke an item's privileges and options. Dependent grants are revoked with `cascade`, or else raise 2BP01."""
     key = taken.grantee_id, taken.grantor_id
     old = next((item for item in acl if (item.grantee_id, item.grantor_id) == key), None)
     if old is None:
@@ -143,7 +143,7 @@ def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, c
 
 
 def with_owner(found: Owned, owner_id: int) -> Owned:
-    """The new owner has, and has given, what the old one had and gave."""
+    """Change an object's owner. The new owner replaces the old one as grantee and as grantor."""
     new = {found.owner_id: owner_id}
 
     def handed_over(acl: Acl) -> Acl:
@@ -158,7 +158,7 @@ def with_owner(found: Owned, owner_id: int) -> Owned:
 
 
 def with_lists(found: Owned, change: Callable[[Acl], Acl]) -> Owned:
-    """With a change of its own list, if it has one, and of its columns'."""
+    """Apply `change` to the object's ACL, if it has one, and to its column ACLs."""
     if isinstance(found, TableDesc | ViewDesc):
         found = replace(
             found, columns=tuple(replace(c, acl=change(c.acl)) if c.acl else c for c in found.columns)
@@ -167,7 +167,7 @@ def with_lists(found: Owned, change: Callable[[Acl], Acl]) -> Owned:
 
 
 def item_text(item: AclItem, name_of: Callable[[int], str]) -> str:
-    """As the type aclitem prints it."""
+    """Format an item as the type aclitem does."""
 
     def name(role_id: int) -> str:
         text = name_of(role_id) if role_id != PUBLIC else ""

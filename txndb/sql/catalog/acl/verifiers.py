@@ -1,4 +1,4 @@
-"""What is kept of a password: a SCRAM-SHA-256 verifier (RFC 5802, section 3), in PostgreSQL's text form."""
+"""The stored form of a password: a SCRAM-SHA-256 verifier (RFC 5802, section 3), in PostgreSQL's text form."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _PROHIBITED: Final = (
 
 
 def saslprep(password: str) -> str:
-    """The normal form of RFC 4013. A password that has none counts as it is, as in libpq."""
+    """Normalize a password by RFC 4013. One that cannot be normalized is used as it is, as in libpq."""
     if password.isascii():
         return password
     spaced = (" " if stringprep.in_table_c12(char) else char for char in password)
@@ -55,7 +55,7 @@ class Verifier(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Verifier | None:
-        """None if the text is no verifier."""
+        """Parse a verifier, or return None if the text is not one."""
         found = _TEXT.fullmatch(text)
         if found is None:
             return None
