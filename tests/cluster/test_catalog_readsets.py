@@ -219,12 +219,17 @@ def test_a_node_reads_only_what_changed_while_the_log_reaches_back(
     async def load():
         view = world.node(1).snapshot()
         version = await store.read_version(view)
-        return await store.load_catalog(view, version, known), await store.load_catalog(view, version)
+        whole = await store.load_catalog(view, version)
+        scan = type(view).scan
+        monkeypatch.setattr(type(view), "scan", lambda *args: scans.append(args) or scan(*args))
+        return await store.load_catalog(view, version, known), whole
 
+    scans = []
     found, whole = world.finish(world.hosts[0].incarnation.spawn(load()))
     assert found.descriptors == whole.descriptors
-    assert (found.version, found.private) == (whole.version, False)
-    assert (found.table(DEFAULTDB_ID, "t") is known.table(DEFAULTDB_ID, "t")) is incremental
+    assert found.version == whole.version
+    assert (not scans) is incremental
+    assert found.table(DEFAULTDB_ID, "t") is known.table(DEFAULTDB_ID, "t")
 
 
 def test_d9_a_node_that_was_cut_off_misses_no_index(world: LeaseWorld) -> None:

@@ -14,7 +14,9 @@ from txndb.txn.routing import encode_descriptor, meta_key
 
 
 def _split_at(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
-    monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.SplitQueue._bytes_max", lambda self, state: size)
+    monkeypatch.setattr(
+        "txndb.cluster.housekeeping.split_queue.SplitQueue._bytes_max", lambda self, state: size
+    )
 
 
 def test_a_range_that_grows_is_split_by_size(monkeypatch: pytest.MonkeyPatch) -> None:

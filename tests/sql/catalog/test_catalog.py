@@ -42,13 +42,12 @@ def test_descriptor_round_trip() -> None:
     assert decode_descriptor(encode_descriptor(_table())) == _table()
 
 
-def test_changes_make_a_private_catalogue_and_leave_the_old_one() -> None:
+def test_changes_make_a_new_catalog_and_leave_the_old_one() -> None:
     old = Catalog(7, [_table()])
     new = old.with_changes([_table("u", 30000)], [20000])
     assert (old.table(DEFAULTDB_ID, "t"), new.table(DEFAULTDB_ID, "t")) == (_table(), None)
     assert new.table(DEFAULTDB_ID, "u") is not None
     assert new.name_taken(DEFAULTDB_ID, PUBLIC_SCHEMA_ID, "u_pkey")
-    assert (old.private, new.private) == (False, True)
 
 
 def test_ids_are_never_given_twice() -> None:

@@ -86,7 +86,6 @@ def test_own_ddl_is_the_same_change_of_a_newer_catalogue() -> None:
     after = Catalog(2, [_table(100, "t"), _table(400, "new")])
     rebased = own.rebased(before, after)
     assert [d.name for d in rebased.descriptors.values()] == ["mine", "new"]
-    assert rebased.private
     assert before.rebased(before, after) is after
 
 

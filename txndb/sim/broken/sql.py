@@ -42,7 +42,6 @@ async def _run_in_any_attempt(
             block.limit_waits(block.lock_wait_us)
             block.catalog = None
             block.own_ddl = False
-            block.plans.clear()
 
 
 async def _each_row_unlocked(

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, transform
 from txndb.sql.plan.logical import Logical
 from txndb.sql.types.core import RECORD
@@ -26,7 +27,8 @@ class InlineQuery:
         """The parameters that those columns are read as."""
         self.param_types = st.param_types
         self.operator: Any = None
-        """Built by the executor at the first run."""
+        """The executor builds this at the first run, and again when its `inputs` have changed."""
+        self.inputs: CacheInputs | None = None
 
     def __call__(self, ctx: Any, params: Sequence[Any], *values: Any) -> Any:
         return ctx.routines.subquery(self, params, values)

@@ -130,7 +130,7 @@ class DirectLeases:
         version = await read_version(view)
         catalog = self._by_version.get(version)
         if catalog is None:
-            catalog = await load_catalog(view, version)
+            catalog = await load_catalog(view, version, next(reversed(self._by_version.values()), None))
             self._by_version[version] = catalog
             while len(self._by_version) > self.KEPT:
                 del self._by_version[min(self._by_version)]

@@ -119,6 +119,7 @@ def _after(point: Point) -> Point:
 def division_of(catalog: Catalog, table: TableDesc) -> PartitionBounds:
     """Return a table's bounds, cached per catalog version. The partitions stay out of the read set, because no bound
     changes unless the table does."""
+    catalog.note_inputs(table.child_ids)
     found = catalog.derived.get(("division", table.id))
     if not isinstance(found, PartitionBounds):
         found = catalog.derived["division", table.id] = PartitionBounds(

@@ -2,8 +2,9 @@
 
 Invariants:
 1. A `Catalog` never changes. A change makes a new one that shares all unchanged parts (`with_changes`).
-2. A `private` catalog has the uncommitted DDL of one transaction.
-3. A copy made by `tracking` adds every look-up to a read set, whether or not it finds anything (rule D9).
+2. A copy made by `tracking` adds every look-up to a read set, whether or not it finds anything (rule D9).
+3. A change replaces the entry of every key that finds a changed object, and no other entry. So a cached value is valid
+   in any catalog that has the very entries that it was computed from (`CacheInputs`).
 """
 
 from __future__ import annotations
@@ -48,6 +49,7 @@ Change = tuple[Descriptor | None, Descriptor | None]
 """An object before and after a change. None means that it does not exist."""
 
 _NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
+MEMO_SWEEP_MIN: Final = 256
 _FUNCTIONS: Final = "functions"
 _BUILT_IN_ROLES: Final = {role.name: role for role in BUILT_IN_ROLES.values()}
 
@@ -55,15 +57,20 @@ _BUILT_IN_ROLES: Final = {role.name: role for role in BUILT_IN_ROLES.values()}
 class Catalog:
     """All descriptors at one version, with look-ups by name, by id and by dependency."""
 
-    __slots__ = ("_groups", "_named", "derived", "descriptors", "noted", "private", "version")
+    __slots__ = ("_groups", "_named", "derived", "descriptors", "inputs", "memo", "noted", "stamp", "version")
 
-    def __init__(self, version: int, descriptors: Iterable[Descriptor], *, private: bool = False) -> None:
+    def __init__(self, version: int, descriptors: Iterable[Descriptor]) -> None:
         self.version = version
-        self.private = private
+        self.stamp = object()
+        """Catalogs with the same stamp have the same contents."""
         self.noted: set[LookupKey] | None = None
         """The read set that look-ups are added to, if there is one."""
+        self.inputs: set[LookupKey] | None = None
+        """While a value is computed for a cache, this collects the look-ups that stay out of the read set."""
         self.derived: dict[object, object] = {}
-        """A memo for values computed from this catalog (codecs, virtual rows), dropped with it."""
+        """A memo for values computed from this catalog (virtual rows), dropped with it."""
+        self.memo = Memo()
+        """A memo for values that outlast unrelated changes (codecs, routines), shared with later versions."""
         self.descriptors: PersistentMap[int, Descriptor] = _NOTHING
         """The descriptors by id. Reading them here adds nothing to the read set."""
         self._named: PersistentMap[LookupKey, tuple[Descriptor, ...]] = _NOTHING
@@ -88,6 +95,7 @@ class Catalog:
                     groups[_FUNCTIONS][object_id] = entry
             if isinstance(new, TypeDesc):
                 name_user_type(new.oid, new.name)
+        self.stamp, self.derived = object(), {}
         self.descriptors = self.descriptors.updated(changes)
         self._named = self._named.updated(
             {key: _merged(self._named.get(key, ()), entries) or None for key, entries in names.items()}
@@ -99,9 +107,25 @@ class Catalog:
     def tracking(self, noted: set[LookupKey] | None) -> Catalog:
         """Return the same catalog, which adds the keys that are looked up in it to `noted`."""
         made = Catalog.__new__(Catalog)
-        made.version, made.private, made.noted, made.derived = self.version, self.private, noted, self.derived
+        made.noted, made.inputs = self.inputs if noted is None else noted, self.inputs
+        made.version, made.stamp, made.derived, made.memo = self.version, self.stamp, self.derived, self.memo
         made.descriptors, made._named, made._groups = self.descriptors, self._named, self._groups
         return made
+
+    def recording(self, uses: set[LookupKey]) -> Catalog:
+        """Like `tracking`, for computing a cached value. `CacheInputs` takes all of its look-ups afterwards."""
+        made = self.tracking(uses)
+        made.inputs = set()
+        return made
+
+    def note_inputs(self, keys: Iterable[LookupKey]) -> None:
+        """Make a value that is being computed for a cache depend on keys, without adding them to the read set."""
+        if self.inputs is not None:
+            self.inputs.update(keys)
+
+    def entry(self, key: LookupKey) -> object:
+        """Return an object that is replaced whenever the answer to a look-up changes."""
+        return self._named.get(key) or self._groups.get(key)
 
     def note(self, keys: Iterable[LookupKey]) -> None:
         """Add keys to the read set, for an answer that was computed earlier."""
@@ -189,6 +213,7 @@ class Catalog:
         """Return a role or a database, for a caller that reads only its `role_attributes`."""
         if self.noted is not None:
             self.noted.add(attributes_of(object_id))
+            self.note_inputs((object_id,))
         return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
 
     # --- by dependency
@@ -256,9 +281,8 @@ class Catalog:
     # --- changes
 
     def with_changes(self, put: Iterable[Descriptor], dropped: Iterable[int]) -> Catalog:
-        """Return a private catalog with descriptors replaced, added and removed."""
+        """Return a catalog with descriptors replaced, added and removed."""
         made = self.tracking(self.noted)
-        made.private, made.derived = True, {}
         made._apply(dict.fromkeys(dropped) | {descriptor.id: descriptor for descriptor in put})
         return made
 
@@ -274,9 +298,53 @@ class Catalog:
         if ours is old:
             return after
         made = self.tracking(None)
-        made.version, made.derived = after.version, {}
+        made.version = after.version
         made._apply({key: new.get(key) for key in new.differing_keys(old) if ours.get(key) is old.get(key)})
         return made
+
+
+class CacheInputs:
+    """Everything that a cached value has read of the catalog, names that were absent included."""
+
+    __slots__ = ("_entries", "_stamp")
+
+    def __init__(self, catalog: Catalog, keys: Iterable[LookupKey] | None = None) -> None:
+        """Without `keys`, take all look-ups so far in a catalog made by `Catalog.recording`."""
+        if keys is None:
+            assert catalog.noted is not None and catalog.inputs is not None
+            keys = catalog.noted | catalog.inputs
+        self._entries = [(key, catalog.entry(key)) for key in keys]
+        self._stamp = catalog.stamp
+
+    def unchanged_in(self, catalog: Catalog) -> bool:
+        """Tell whether the value is valid in a catalog, which may be older, newer or have uncommitted DDL."""
+        if catalog.stamp is not self._stamp:
+            if any(catalog.entry(key) is not entry for key, entry in self._entries):
+                return False
+            self._stamp = catalog.stamp
+        return True
+
+
+class Memo:
+    """Cached values with their inputs. Stale ones are removed each time that the number of values has doubled."""
+
+    def __init__(self) -> None:
+        self._values: dict[object, tuple[Any, CacheInputs]] = {}
+        self._sweep_at = MEMO_SWEEP_MIN
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def get(self, catalog: Catalog, key: object) -> Any:
+        """Return the value if it is valid in the catalog, or else None."""
+        found = self._values.get(key)
+        return found[0] if found is not None and found[1].unchanged_in(catalog) else None
+
+    def put(self, catalog: Catalog, key: object, value: object, inputs: CacheInputs) -> None:
+        if len(self._values) >= self._sweep_at:
+            self._values = {k: found for k, found in self._values.items() if found[1].unchanged_in(catalog)}
+            self._sweep_at = max(MEMO_SWEEP_MIN, 2 * len(self._values))
+        self._values[key] = value, inputs
 
 
 def _merged(found: Iterable[Descriptor], changes: Mapping[int, Descriptor | None]) -> tuple[Descriptor, ...]:

@@ -139,19 +139,23 @@ async def _changed_ids(view: ReadView, versions: range) -> list[int] | None:
 
 
 async def load_catalog(view: ReadView, version: int, known: Catalog | None = None) -> Catalog:
-    """Read the catalog, which has this version at the view. If the change log reaches back to the committed catalog
-    `known`, only the changed descriptors are read."""
-    if known is not None and known.version == version:
+    """Read the catalog, which has this version at the view. It shares all that is unchanged with the committed catalog
+    `known`. If the change log reaches back to that one, only the changed descriptors are read."""
+    if known is None:
+        known = Catalog(0, ())
+    elif known.version == version:
         return known
-    if known is not None and (ids := await _changed_ids(view, range(known.version + 1, version + 1))):
+    if known.descriptors and (ids := await _changed_ids(view, range(known.version + 1, version + 1))):
         rows = await view.get([descriptor_key(object_id) for object_id in ids])
         made = known.with_changes([decode_descriptor(row) for row in rows if row is not None], ids)
-        made.version, made.private = version, False
-        return made
-    descriptors: list[Descriptor] = []
-    async for batch in view.scan(_DESCRIPTOR, _DESCRIPTOR + b"\xff"):
-        descriptors += [decode_descriptor(value) for _, value in batch]
-    return Catalog(version, descriptors)
+    else:
+        unseen = {encode_descriptor(found): found.id for found in known.descriptors.values()}
+        changed: list[Descriptor] = []
+        async for batch in view.scan(_DESCRIPTOR, _DESCRIPTOR + b"\xff"):
+            changed += [decode_descriptor(row) for _, row in batch if unseen.pop(row, None) is None]
+        made = known.with_changes(changed, unseen.values())
+    made.version = version
+    return made
 
 
 def write_changes(txn: Txn, put: Iterable[Descriptor], dropped: Iterable[int]) -> None:

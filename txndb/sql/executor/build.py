@@ -341,8 +341,7 @@ class Builder:
     def _claimed(self, node: ph.ClaimedRows) -> ops.Operator:
         wanted = row_tuple(self.gen(), node.limit) if node.limit else None
         targets = [
-            Target(self.catalog, target, [node.layout[column.id] for column in target.key])
-            for target in node.targets
+            Target(target, [node.layout[column.id] for column in target.key]) for target in node.targets
         ]
         return LockRows(self.build(node.input), targets, wanted=wanted)
 

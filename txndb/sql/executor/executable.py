@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar, cast
 from txndb.errors import InternalError
 from txndb.sql.bridge import bridged, is_bridged, steps_taken
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
 from txndb.sql.executor.constraint_queue import settle
@@ -59,6 +59,7 @@ class Executable:
         "calls",
         "changes",
         "infos",
+        "inputs",
         "kind",
         "locks",
         "may_be_long",
@@ -73,6 +74,9 @@ class Executable:
         "uses",
         "uses_more",
     )
+
+    inputs: CacheInputs
+    """The planner sets this. The plan is valid in every catalog in which these are unchanged."""
 
     def __init__(self, catalog: Catalog, plan: Plan, uses: frozenset[LookupKey] = frozenset()) -> None:
         self.plan = plan

@@ -24,7 +24,7 @@ from txndb.encoding.keys import (
 from txndb.encoding.rows import is_plain, pack_row, page_decoder, row_codec
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.composites import with_composites
 from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.optimizer.access_paths import stored_positions
@@ -254,10 +254,10 @@ def _taker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Row]:
 
 
 def table_codec(catalog: Catalog, table: TableDesc) -> TableCodec:
-    """The codec of a table, made once per catalogue version."""
-    found = catalog.derived.get(("codec", table.id))
+    """Return the codec of a table, which is cached until the table changes."""
+    found = catalog.memo.get(catalog, ("codec", table.id))
     if isinstance(found, TableCodec) and found.table is table:
         return found
     made = TableCodec(table)
-    catalog.derived["codec", table.id] = made
+    catalog.memo.put(catalog, ("codec", table.id), made, CacheInputs(catalog, (table.id,)))
     return made

@@ -27,7 +27,7 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.routine_bodies import Declared
@@ -106,23 +106,26 @@ class CallStack:
         return self.context.look_into(self.block.bound() or wait(self.block.current_catalog()), self.block)
 
     def kept(self, key: object, make: Callable[[BindContext], T]) -> T:
-        """Return the result of `make`, cached per catalog and role. Its look-ups join the transaction's read set."""
+        """Return the result of `make`, cached per role until something that it looked up changes. Its look-ups join
+        the transaction's read set. Whatever else the result depends on must be in `key`."""
         block, context = self.block, self.context
         while True:
             catalog = block.bound() or wait(block.current_catalog())
-            found: Any = catalog.derived.get((key, context.info.rights_key))
+            found = catalog.memo.get(catalog, (key, context.info.rights_key))
             if found is None:
                 uses: set[LookupKey] = set()
-                st = BindContext(
-                    catalog.tracking(uses), context.info, context.services.virtual, [], context.env
-                )
+                outer, recording = context.functions.catalog, catalog.recording(uses)
+                context.functions.catalog = recording
+                st = BindContext(recording, context.info, context.services.virtual, [], context.env)
                 try:
                     found = make(st), frozenset(uses)
                 except TxndbError:
                     if block.may_use(frozenset(uses)):
                         raise
+                finally:
+                    context.functions.catalog = outer
                 if found is not None and key is not None:
-                    catalog.derived[key, context.info.rights_key] = found
+                    catalog.memo.put(catalog, (key, context.info.rights_key), found, CacheInputs(recording))
             if found is not None and block.may_use(found[1]):
                 return cast(T, found[0])
             wait(block.renew())
@@ -146,17 +149,17 @@ class CallStack:
 
     def plan(self, source: Source) -> Planned:
         """Return a statement's plan, ready to run."""
-        catalog, found = wait(self.session.planner.planned(source, self.block))
+        _, found = wait(self.session.planner.planned(source, self.block))
         if found.plan.as_of is not None:
             raise FeatureNotSupportedError("AS OF SYSTEM TIME is not supported in a function")
-        return Planned(found, catalog, self.context.info)
+        return Planned(found, self.context.info)
 
     def is_current(self, planned: Planned) -> bool:
         """Return whether a cached plan is still valid."""
         catalog, found = self.block.bound(), planned.found
         return (
             catalog is not None
-            and catalog.derived is planned.derived
+            and found.inputs.unchanged_in(catalog)
             and planned.search_path == self.context.info.search_path
             and planned.rights_key == self.context.info.rights_key
             and not found.uses_more

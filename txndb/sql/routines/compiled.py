@@ -13,7 +13,6 @@ from txndb.sql.binder.inline_subqueries import InlineQuery
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.rowtypes import fields_of
-from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.executable import Executable
@@ -29,13 +28,12 @@ Convert = Callable[[Any, Any], Any]
 
 
 class Planned:
-    """The plan of a function's statement for one catalog, role, search path and shape of its row variables."""
+    """The plan of a function's statement for one role, search path and shape of its row variables."""
 
-    __slots__ = ("derived", "evaluate", "found", "made", "rights_key", "search_path")
+    __slots__ = ("evaluate", "found", "made", "rights_key", "search_path")
 
-    def __init__(self, found: Executable, catalog: Catalog, info: SessionInfo) -> None:
+    def __init__(self, found: Executable, info: SessionInfo) -> None:
         self.found = found
-        self.derived = catalog.derived
         self.search_path, self.rights_key = info.search_path, info.rights_key
         self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])
         """The class of the result rows, or None if there is no result."""
@@ -53,7 +51,7 @@ def _evaluator(plan: Plan) -> Callable[[Any, Sequence[Any], Any], Any] | None:
 
 
 class CompiledRoutine:
-    """A compiled routine. A node's sessions share it, and it is dropped with its catalog version."""
+    """A compiled routine. A node's sessions share it until its function, or a type that it declares, changes."""
 
     def __init__(self, function: FunctionDesc, body: BoundBody, result: SqlType) -> None:
         self.function = function

@@ -12,7 +12,7 @@ from txndb.sql.binder.calls import gives_whole_result
 from txndb.sql.binder.fields import with_field
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.binder.variables import TRANSITION, Variables, not_assigned
-from txndb.sql.catalog.rowtypes import fields_of
+from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.optimizer.routine_bodies import Declared, declared_fields
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
@@ -203,6 +203,7 @@ class Activation:
             raise not_assigned(name)
 
         def find(st: BindContext) -> tuple[type[Record], int, Declared]:
+            use_type(st.catalog, rows.oid)
             now = self._type_now(place.slot)
             made = class_of(fields_of(st.catalog, now))
             if place.field not in made.names:

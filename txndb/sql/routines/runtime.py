@@ -19,7 +19,8 @@ from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.names import quote_identifier
-from txndb.sql.catalog.rowtypes import row_type_of
+from txndb.sql.catalog.rowtypes import row_type_of, use_type
+from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, row_condition
 from txndb.sql.executor.context import ExecContext
@@ -90,13 +91,13 @@ class Routines:
         """The value of a subquery in the midst of an expression."""
         x, _, known = self._running()
         count = len(query.param_types)
-        if query.operator is None:
+        if query.inputs is None or not query.inputs.unchanged_in(x.catalog):
             plan = compact(choose(rewrite(query.plan)), query.plan.columns)
-            rows, slots = (
-                Builder(x.catalog, count).root(plan),
-                [count + at - OUTER_PARAM for at in query.outer],
-            )
+            recording = x.catalog.recording(set())
+            rows = Builder(recording, count).root(plan)
+            slots = [count + at - OUTER_PARAM for at in query.outer]
             query.operator = Apply(rows, rows, query.kind, None, slots, plan.width, forms=False, again=False)
+            query.inputs = CacheInputs(recording)
         key = (query, repr(params[count:]))
         if outer or key not in known:
             self.nesting.step(STEPS_OF_SQL)
@@ -113,7 +114,10 @@ class Routines:
     def _program(self, call: RoutineCall, trigger: TriggerDesc | None = None) -> CompiledRoutine:
         def make(st: BindContext) -> CompiledRoutine:
             function = _function(st, call.function_id)
-            return CompiledRoutine(function, bind_body(st, function, call, trigger), call.result)
+            body = bind_body(st, function, call, trigger)
+            for type_ in (call.result, *call.types):  # A trigger's result type stands for its table.
+                use_type(st.catalog.tracking(None), type_.oid)
+            return CompiledRoutine(function, body, call.result)
 
         info = self._context.info
         return self.nesting.kept((call, trigger and trigger.id, info.search_path), make)
@@ -246,6 +250,7 @@ class Routines:
         def make(st: BindContext) -> Callable[[Any, Sequence[Any], Any], bool]:
             st.info = replace(st.info, search_path=("public",))
             st.demands.kept_uses = ()
+            use_type(st.catalog, row_type_of(firing.table).oid)
             condition = bind_when(st, firing.table, parse_located(firing.trigger.when or ""))
             return row_condition(Codegen({at: at for at in columns_of(condition)}, 0), (condition,))
 
@@ -265,6 +270,7 @@ def _of_trigger(
     st: BindContext, trigger: TriggerDesc, table: TableDesc
 ) -> tuple[RoutineCall, tuple[Any, ...]]:
     """Its call, and the variables from TG_RELID on."""
+    st.catalog.note((table.id,))
     schema = st.catalog.by_id(table.schema_id)
     arguments = with_bounds(list(trigger.arguments), (0,)) if trigger.arguments else None
     constants = (table.id, table.name, table.name, schema and schema.name, len(trigger.arguments), arguments)

@@ -112,7 +112,6 @@ class Block:
         "locks",
         "must_be_newest",
         "own_ddl",
-        "plans",
         "reads_committed",
         "releasing",
         "savepoints",
@@ -158,8 +157,6 @@ class Block:
         self.own_ddl = False
         self.audited: tuple[str, ...] = ()
         """Audit lines to log after the commit."""
-        self.plans: dict[Any, Any] = {}
-        """Plans made after the transaction's own DDL."""
         self.savepoints: list[SavepointMark] = []
         self.garbage: list[tuple[int, int]] = []
         """Indexes whose data the transaction's DDL left without a descriptor."""
@@ -312,7 +309,6 @@ class Block:
             if mark.catalog is not None:
                 mark.catalog = mark.catalog.rebased(before, catalog)
         self.catalog = self.catalog.rebased(before, catalog)
-        self.plans.clear()
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
         """Return whether a plan with this read set is still valid, and if so add the set to the lease (D9)."""
@@ -487,7 +483,6 @@ class Block:
         if self.wishes is not None:
             self.wishes.back_to(found.wishes)
         self.writes_refused = found.writes_refused
-        self.plans.clear()
         self.failed = False
         return found
 
@@ -497,7 +492,6 @@ class Block:
             raise InternalError("DDL in a read-only transaction")
         self.catalog = catalog
         self.own_ddl = True
-        self.plans.clear()
 
 
 @contextmanager

@@ -72,7 +72,7 @@ class SessionContext:
         """Point functions at `catalog`, and track their look-ups in the read set of `block` (D9)."""
         lease, tracking = block.lease, self._tracking
         noted = lease.noted if lease is not None else None
-        if tracking.derived is catalog.derived:
+        if tracking.stamp is catalog.stamp:
             tracking.noted = noted
         else:
             tracking = self._tracking = catalog.tracking(noted)
@@ -115,7 +115,7 @@ class SessionContext:
         tracking, lease = self._tracking, block.lease
         if (
             self.functions.catalog is not tracking
-            or tracking.derived is not catalog.derived
+            or tracking.stamp is not catalog.stamp
             or lease is None
             or tracking.noted is not lease.noted
         ):

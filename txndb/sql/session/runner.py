@@ -196,19 +196,16 @@ class QueryRunner:
         itself = source is made.source
         with reading(self._context.services, self._transactions.current) as used:
             try:
-                catalog, found = await self._planner.planned(source, used)
+                _, found = await self._planner.planned(source, used)
             except SqlError as error:
                 if error.code == "42501":
                     plan = await self._planner.described(source, used)
                     made.describe(plan.param_types, column_infos(plan.output) if itself else None)
                     return
-                catalog = await used.current_catalog()
                 found = await self._described_as_of(source, error)
             made.describe(found.param_types, columns_of(found) if itself else None)
             if itself and found.plan.as_of is None:
-                self._planner.keep(
-                    catalog, source, used, found
-                )  # the plan is the same for the inferred types
+                self._planner.keep(source, found)  # the plan is the same for the inferred types
 
     async def open_portal(self, portal: Portal, block: Block) -> None:
         """Begin a portal's query, to be read as far as the client asks."""

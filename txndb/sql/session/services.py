@@ -200,7 +200,7 @@ class SqlServices:
         """What session parameters are where the client does not say, as SET would keep them."""
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
         self.plans = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
-        """(text, catalogue version, …) -> Executable."""
+        """(text, parameter types, role, …) -> Executable."""
         self.syntax = Cache(SYNTAX_KEPT)
         """text -> list of statements."""
         self.normalized = Cache(SYNTAX_KEPT)

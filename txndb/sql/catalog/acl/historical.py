@@ -38,7 +38,7 @@ def with_rights_of(today: Catalog, past: Catalog) -> Catalog:
             if not isinstance(d, RoleDesc)
         }
         found |= {role.id: role for role in today.roles()}
-        made = None if found == past.descriptors else Catalog(past.version, found.values(), private=True)
+        made = None if found == past.descriptors else Catalog(past.version, found.values())
         kept = past.derived["rights of today"] = today.version, made
     return kept[1] or past
 

@@ -33,32 +33,31 @@ LOOKS_MAX: Final = 20
 class Target:
     """A table whose rows are locked, and where their keys are in a row."""
 
-    def __init__(self, catalog: Catalog, target: LockTarget, slots: Sequence[int]) -> None:
-        self.catalog = catalog.tracking(None)
+    def __init__(self, target: LockTarget, slots: Sequence[int]) -> None:
         self.table, self.lock, self.nowait = target.table, target.lock, target.nowait
         self.slots = slots
 
-    async def claim(self, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
+    async def claim(self, catalog: Catalog, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
         """Lock the rows that are free. With NOWAIT a row that is not is an error."""
-        keys = self.keys(rows)
+        keys = self._keys(catalog, rows)
         claims = await txn.claim(keys, self.lock, since)
         if self.lock is Lock.UPDATE:
             for at, row in enumerate(rows):
-                if claims[at] is Claim.OWN and (ties := referenced_ties(self.catalog, self._table_of(row))):
+                if claims[at] is Claim.OWN and (ties := referenced_ties(catalog, self._table(catalog, row))):
                     (value,) = await txn.get([keys[at]], self.lock)
                     claims[at] = min([Claim.OWN, *await txn.claim(ties([value]), Lock.EXCLUSIVE, since)])
         if self.nowait and Claim.TAKEN in claims:
             raise row_is_locked(self.table)
         return claims
 
-    def _table_of(self, row: Row) -> TableDesc:
-        return table_of(self.catalog, row[self.slots[0]]) if is_append_rel(self.table) else self.table
+    def _table(self, catalog: Catalog, row: Row) -> TableDesc:
+        return table_of(catalog, row[self.slots[0]]) if is_append_rel(self.table) else self.table
 
-    def keys(self, rows: Rows) -> list[bytes]:
-        """The rows' keys."""
-        catalog = self.catalog
+    def _keys(self, catalog: Catalog, rows: Rows) -> list[bytes]:
         if is_append_rel(self.table):
-            return [table_codec(catalog, self._table_of(row)).key_of(row[self.slots[1]]) for row in rows]
+            return [
+                table_codec(catalog, self._table(catalog, row)).key_of(row[self.slots[1]]) for row in rows
+            ]
         key_of = table_codec(catalog, self.table).primary_key_of_values
         return [key_of([row[slot] for slot in self.slots]) for row in rows]
 
@@ -121,7 +120,7 @@ class LockRows(Operator):
                 rows = batch[at : at + size]
                 at += size
                 for target in targets:
-                    claims = await target.claim(txn, rows, view.timestamp)
+                    claims = await target.claim(x.catalog.tracking(None), txn, rows, view.timestamp)
                     changed = changed or Claim.CHANGED in claims
                     rows = [row for row, claim in zip(rows, claims, strict=True) if claim is Claim.OWN]
                 kept += rows

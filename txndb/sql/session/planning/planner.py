@@ -1,7 +1,8 @@
 """From a statement's text to a compiled plan, through the node's caches.
 
-Plans are kept under their text, the catalogue's version, the parameters' types and what of the session they depend on;
-those made under own DDL belong to the transaction. Parsing, planning and compiling are interruptible (`sql.bridge`).
+Plans are cached by their text, their parameters' types, and the session's database, role and search path. A plan is
+used for as long as all that it has read of the catalog is unchanged. Parsing, planning and compiling are interruptible
+(`sql.bridge`).
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.leases import CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.rowtypes import use_type
+from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
@@ -105,28 +107,20 @@ class Planner:
         if isinstance(error, RetryError) and error.key and not error.table:
             describe_conflict(error, self._functions.catalog, self._context.info)
 
-    def _key(self, catalog: Catalog, source: Source) -> tuple[Any, ...]:
+    def _key(self, source: Source) -> tuple[Any, ...]:
         info = self._context.info
-        return (
-            source.text,
-            catalog.version,
-            source.kinds,
-            info.database_id,
-            info.search_path,
-            info.rights_key,
-        )
+        return source.text, source.kinds, info.database_id, info.database, info.search_path, info.rights_key
 
-    def _kept(self, catalog: Catalog, source: Source, block: Block) -> Executable | None:
+    def _kept(self, catalog: Catalog, source: Source) -> Executable | None:
         if source.variables is not None:
             return None
-        plans = block.plans if catalog.private else self._services.plans
-        found: Executable | None = plans.get(self._key(catalog, source))
-        return found
+        found: Executable | None = self._services.plans.get(self._key(source))
+        return found if found is not None and found.inputs.unchanged_in(catalog) else None
 
     def kept(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
         """The same as `planned`, if there is a plan that can run at once."""
         catalog = block.bound()
-        found = self._kept(catalog, source, block) if catalog is not None else None
+        found = self._kept(catalog, source) if catalog is not None else None
         if (
             catalog is None
             or found is None
@@ -155,12 +149,18 @@ class Planner:
     def executable(self, catalog: Catalog, source: Source, block: Block) -> Executable:
         """The compiled plan of a query or data change, from the cache or made now. What it uses is used in `block` from
         here on; raises `CatalogOutdatedError` if it may not be used under its lease any more."""
-        found = self._kept(catalog, source, block)
+        found = self._kept(catalog, source)
         if found is None:
-            plan, uses, reads_catalog = self._plan(catalog, source, block)
-            found = Executable(catalog, plan, uses)
-            found.uses_more = reads_catalog or _NAMES_BY_VALUE.search(source.text) is not None
-            self.keep(catalog, source, block, found)
+            plan, uses, statement = self._plan(catalog, source, block)
+            untracked = statement.catalog.tracking(None)
+            for (
+                type_
+            ) in plan.param_types:  # A routine chooses them by the fields that its row variables have.
+                use_type(untracked, type_.oid)
+            found = Executable(untracked, plan, uses)
+            found.inputs = CacheInputs(statement.catalog)
+            found.uses_more = bool(statement.system_scans) or _NAMES_BY_VALUE.search(source.text) is not None
+            self.keep(source, found)
         if found.plan.wants_constants and source.literals and source.sql:
             source.put_back(self._services)
             return self.executable(catalog, source, block)
@@ -169,16 +169,11 @@ class Planner:
         self._context.look_into(catalog, block)
         return found
 
-    def keep(self, catalog: Catalog, source: Source, block: Block, found: Executable) -> None:
+    def keep(self, source: Source, found: Executable) -> None:
         """Put a plan into the cache."""
-        if source.variables is not None:
-            return
-        if catalog.private:
-            block.plans[self._key(catalog, source)] = found
-        else:
+        if source.variables is None:
             length = len(source.text)
-            weight = length if length > PLAN_TEXT_LIGHT else 0
-            self._services.plans.put(self._key(catalog, source), found, weight)
+            self._services.plans.put(self._key(source), found, length if length > PLAN_TEXT_LIGHT else 0)
             if found.plan.procedure is None:
                 self._services.plans.put(source.text, found.read_only)
 
@@ -189,11 +184,11 @@ class Planner:
 
     def _plan(
         self, catalog: Catalog, source: Source, block: Block, *, to_run: bool = True
-    ) -> tuple[Plan, frozenset[LookupKey], bool]:
-        """Return the plan, its catalog read set, and whether it scans a system relation."""
+    ) -> tuple[Plan, frozenset[LookupKey], BindContext]:
+        """Return the plan, its catalog read set, and the context that it was bound in."""
         context = self._context
         uses: set[LookupKey] = set()
-        self._functions.catalog = tracking = catalog.tracking(uses)
+        self._functions.catalog = tracking = catalog.recording(uses)
         statement = BindContext(
             tracking, context.info, self._services.virtual, list(source.param_types), context.env
         )
@@ -202,7 +197,7 @@ class Planner:
         statement.variables = source.variables
         try:
             plan = plan_statement(statement, self.node(source), to_run=to_run)
-            return plan, frozenset(uses), bool(statement.system_scans)
+            return plan, frozenset(uses), statement
         except TxndbError:
             block.use(
                 frozenset(uses)
