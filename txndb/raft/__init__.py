@@ -1,4 +1,4 @@
-"""Consensus: the Raft core as a pure step machine. `core.Raft` is the machine, `types` what it speaks."""
+"""Consensus: the Raft core as a pure state machine. `core.Raft` is the machine, and `types` has its messages."""
 
 from txndb.raft.core import Raft
 from txndb.raft.types import (

@@ -1,4 +1,4 @@
-"""The Raft machine: messages, time and proposals in; one `Ready` after another out. No clock, chance or I/O of its own.
+"""The Raft state machine: it takes messages, time and proposals, and emits `Ready`s. It has no clock, RNG or I/O.
 
 References: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014), here "Raft paper";
 Ongaro's dissertation (2014); Gray and Cheriton, "Leases" (1989).
@@ -29,37 +29,39 @@ The log:
 
 Entries are buffered and given to the `LogView` at the next `ready()` or the first slow-path read, so proposals between
 two Readies cost one call. A leader builds its appends and heartbeats in `ready()`: proposals made meanwhile share them,
-and nothing is queued that grows. A follower keeps only its newest acceptance, which says all that earlier ones said.
+and no queue grows. A follower queues only its newest acknowledgement, which subsumes earlier ones.
 
-The lease: a voter that got a message of the leader's sent at t refuses votes until one minimum election timeout after
-it arrived, so nobody else leads before t + election_min by any clock that runs at most `lease_drift_percent` fast. The
-leader takes, over the voters of the configuration in force, the latest t that a majority has acknowledged. The caller
-compares `lease_until_us` with a clock that it reads afresh (L2).
+The lease: a voter that received a message that the leader sent at t refuses votes until one minimum election timeout
+after its arrival. So no other replica leads before t + election_min by any clock that runs at most
+`lease_drift_percent` fast. The leader uses the latest t that a majority of the current configuration's voters has
+acknowledged. The caller compares `lease_until_us` with a fresh clock reading (L2).
 
 Invariants; `validate` asserts what can be seen from one replica:
-1. What a Ready says is sent rests only on what this or an earlier Ready persists (P1).
-2. Each committed entry is handed out once, in order, in no Ready before the one that makes it durable.
+1. The messages of a Ready depend only on state that this or an earlier Ready persists (P1).
+2. Each committed entry is handed out once, in order, and not before the Ready that makes it durable.
 3. A message of another term is acted upon only as figure 2's "rules for all servers" say.
-4. One vote a term, durable before it is sent; a candidate's own is durable before it asks for others'. Pre-vote changes
-   no term and no vote.
-5. No vote is given while loyal – within a minimum election timeout of the leader's last message, or of a restart (L3) –
-   but to a forced candidate, which the leader itself has called after giving up its lease (L4).
-6. A leader counts itself only up to `stable`, what an advanced Ready has made durable (P1), and commits by counting
-   only entries of its own term (Raft paper §5.4.2).
+4. A replica votes once per term, and the vote is durable before it is sent. A candidate's own vote is durable before it
+   requests others. Pre-vote changes neither term nor vote.
+5. A replica grants no vote while it is "loyal" (leader stickiness): within a minimum election timeout of the leader's
+   last message or of a restart (L3). The exception is a forced candidate, which the leader itself chose after giving up
+   its lease (L4).
+6. A leader counts itself only up to `stable`, the index that an advanced Ready has made durable (P1). It commits by
+   counting replicas only for entries of its own term (Raft paper §5.4.2).
 7. A follower never replaces an entry at or below its commit index.
 8. The last configuration in the log is in force. The next is proposed when that one has applied and the leader has
    committed an entry of its own term (G2). It differs by one voter at most (dissertation §4.1), or is joint (§4.3); a
-   joint one promotes only learners that have caught up (G4), and whoever leads leaves it (G3).
-9. There is no lease before the own term's no-op is committed, nor asleep (L3), nor in the rest of a term in which
-   TimeoutNow was sent, whatever came of it (L4).
-10. An acknowledgement counts for the lease only if it echoes an own send time between the floor (leadership or waking)
-   and now.
-11. A hollow replica, one whose state was given up, keeps its log and votes by it. It takes no entries, applies none and
-   does not stand for election until a snapshot has filled it (G8).
-What a peer sends is checked before anything changes; what no correct peer sends is counted and ignored.
+   joint one promotes only learners that have caught up (G4), and any leader leaves it (G3).
+9. A leader has no lease before its term's no-op is committed, while quiesced (L3), or for the rest of a term in which
+   it sent TimeoutNow, whatever the result (L4).
+10. An acknowledgement counts for the lease only if it echoes one of the leader's send times between the floor (its
+    election or unquiescing) and now.
+11. A replica that has discarded its state (`hollow`) keeps its log and votes by it. It accepts no entries, applies none
+    and does not campaign until a snapshot has restored it (G8).
 
-It does not compact the log (the driver truncates what is applied), move snapshots (the driver does, when asked), or
-forward proposals.
+A peer's message is checked before any state changes. One that no correct peer would send is counted and ignored.
+
+The core does not compact the log (the driver truncates what is applied), move snapshots (the driver does, when asked),
+or forward proposals.
 """
 
 from __future__ import annotations
@@ -105,9 +107,9 @@ from txndb.raft.types import (
 )
 
 MESSAGES_MAX = 4096
-"""Queued answers; beyond it they are dropped, as a network may."""
+"""The most queued replies. Further ones are dropped, as a network might drop them."""
 CAUGHT_UP_ENTRIES = 64
-"""A peer that lacks no more of the leader's log may become a voter (G4), or the leader."""
+"""A peer that lags by at most this many entries may become a voter (G4) or the leader."""
 
 
 class Raft:
@@ -126,17 +128,17 @@ class Raft:
         newborn: bool = False,
         hollow: bool = False,
     ) -> None:
-        """`config` is the one in force at `applied`; later ones are found in the log.
+        """`config` is the configuration in force at `applied`; later ones are found in the log.
 
-        `newborn`: this replica never ran before, so it has acknowledged no leader and may vote at once; any other waits
-        one election timeout (L3). A hard state of term 0 says the same.
+        `newborn` means that this replica never ran before, so it has acknowledged no leader and may vote at once. Any
+        other replica waits one election timeout (L3). A hard state of term 0 implies the same.
         """
         self.options = options
         self.id = options.replica
         self.log = log
         self.hollow = hollow
         self.farewell: Callable[[], bytes] = bytes
-        """What TimeoutNow carries when a leader steps aside by itself; as `payload` of `transfer`."""
+        """Supplies the TimeoutNow payload when a leader steps down by itself, like `payload` in `transfer`."""
         self._randrange = randrange
         self._now_us = now_us
         self._init_log(hard_state, applied)
@@ -151,7 +153,7 @@ class Raft:
         self._election_timeout_us = 0
         self._election_us = 0
         self._reset_election_timer()
-        # Whoever may have acknowledged a leader before a restart keeps its promise (L3); term 0 never answered anyone.
+        # A restarted replica may have acknowledged a leader and must honor its lease (L3), unless its term is 0.
         silent = newborn or hard_state.term == 0
         self._loyal_until_us = now_us if silent else now_us + options.election_min_us
         self._heard_us = now_us
@@ -179,9 +181,9 @@ class Raft:
         self._handed = applied
         self.stable = last
         self._unstable: list[Entry] = []
-        """Appended since the last Ready; contiguous, ends at last_index."""
+        """The entries appended since the last Ready. They are contiguous and end at last_index."""
         self._synced_count = 0
-        """How many of them the LogView has."""
+        """How many of the unstable entries the LogView has."""
         self._persisting_index = 0
         """The highest index that the outstanding Ready makes durable and that was not replaced meanwhile."""
         self._restoring: Snapshot | None = None
@@ -202,13 +204,13 @@ class Raft:
         self._prune_configs()
 
     def _init_leadership(self) -> None:
-        """What only a leader uses."""
+        """Initialize the leader's state."""
         self._progress: dict[ReplicaId, Progress] = {}
         self._peers: list[Progress] = []
         self._votes_self = False
         """Whether this replica is itself a voter of the configuration in force."""
         self._term_start = 0
-        """The index of the own term's no-op."""
+        """The index of this term's no-op."""
         self._uncommitted_bytes = 0
         self._sends_due = False
         self._heartbeat_due = False
@@ -218,18 +220,18 @@ class Raft:
         self._transfer_payload: Callable[[], bytes] = bytes
         self._transfer_us = NEVER_US
         self._lease_lost = False
-        """TimeoutNow was sent in this term (L4)."""
+        """Whether TimeoutNow was sent in this term (L4)."""
         self._lease_floor_us = self._now_us
         """Acknowledgements of earlier sends do not count for the lease."""
         self._lease_us: int | None = None
-        """The cached quorum's send time."""
+        """The cached send time that a quorum has acknowledged."""
 
     def _init_outputs(self) -> None:
-        """What the next Ready will hold, beside the log's part."""
+        """Initialize the outputs for the next Ready, other than the log."""
         self._messages: list[Message] = []
         self._snapshots_wanted: list[ReplicaId] = []
         self._ack: tuple[ReplicaId, int, int] | None = None
-        """The newest acceptance to send: (leader, index, sent_us). A later one says all that an earlier one does."""
+        """The newest append acknowledgement to send, as (leader, index, sent_us). It subsumes earlier ones."""
         self._heartbeat_ack: tuple[ReplicaId, int] | None = None
         """The newest heartbeat to answer: (leader, sent_us)."""
         self._soft = (self.term, self.role, self.leader)
@@ -253,11 +255,11 @@ class Raft:
                 handler(self, message)
 
     def _admit(self, message: Message) -> bool:
-        """Deal with a term that is not the own one; returns whether the message is to be handled in it."""
+        """Handle a term that differs from this replica's, and return whether to process the message."""
         kind = type(message)
         if message.term < self.term:
             if kind is Append or kind is Heartbeat or kind is SnapshotMessage:
-                # Tells a leader of the past that its term is over.
+                # Tell a stale leader that its term is over.
                 self._send(HeartbeatResponse(message.sender, self.id, self.term, -1, 0))
             elif kind is Vote:
                 self._send(VoteResponse(message.sender, self.id, self.term, False))
@@ -268,7 +270,7 @@ class Raft:
             return True
         if isinstance(message, Vote):
             if not message.forced and self._is_loyal():
-                return False  # the term is not even looked at (dissertation §4.2.3)
+                return False  # the term is ignored too (dissertation §4.2.3)
         leads = kind is Append or kind is Heartbeat or kind is SnapshotMessage or kind is TimeoutNow
         self._become_follower(message.term, message.sender if leads else NO_REPLICA)
         return True
@@ -278,7 +280,7 @@ class Raft:
             self._messages.append(message)
 
     def _malformed(self) -> None:
-        """A peer said what no correct peer says: ignored, counted, never an assert."""
+        """Count and ignore a message that no correct peer would send. This never asserts."""
         self._malformed_count += 1
 
     def tick(self, now_us: int) -> None:
@@ -316,8 +318,8 @@ class Raft:
         return min(self._heartbeat_us, self._commit_notice_us, self._transfer_us)
 
     def silent(self, now_us: int) -> list[ReplicaId]:
-        """Whose silence may soon cost the group its leader: a follower's leader, or peers of a leader that most of them
-        say nothing to."""
+        """Return the replicas whose silence may soon cost the group its leader: a follower's leader, or a leader's
+        silent peers if no quorum is active."""
         self._advance_now(now_us)
         if self._quiesced:
             return []
@@ -329,12 +331,12 @@ class Raft:
         return [self.leader] if self.leader != NO_REPLICA and self._heard_us <= since_us else []
 
     def leaderless_us(self, now_us: int) -> int:
-        """For how long this replica has missed a leader; one that sleeps misses none."""
+        """Return how long this replica has not heard from a leader, or 0 if it is quiesced."""
         return 0 if self._quiesced or self.role is Role.LEADER else now_us - self._heard_us
 
     def excuse(self, replica: ReplicaId, now_us: int, reachable_us: int) -> None:
-        """A silent replica's node has been reachable for so long: if that is since before its silence, it is busy, and
-        no election is called yet. This only ever postpones one, so nothing rests on it being true."""
+        """Postpone elections for a silent replica whose node has been reachable since before the silence, and so is
+        only busy. This only ever delays an election, so safety does not depend on it."""
         self._advance_now(now_us)
         now_us = self._now_us
         options = self.options
@@ -343,12 +345,12 @@ class Raft:
             if now_us - peer.heard_us < min(reachable_us, options.busy_us_max):
                 peer.active_us = now_us
         elif replica == self.leader:
-            spread_us = self._election_timeout_us - options.election_min_us  # not all of them at once
+            spread_us = self._election_timeout_us - options.election_min_us  # stagger the followers
             if now_us - self._heard_us < min(reachable_us, options.busy_us_max + spread_us):
                 self._election_us = max(self._election_us, now_us + options.heartbeat_us)
 
     def _advance_now(self, now_us: int) -> None:
-        """Time never runs backwards in here."""
+        """Advance the time, which never runs backwards here."""
         if now_us > self._now_us:
             self._now_us = now_us
 
@@ -361,7 +363,7 @@ class Raft:
             self._campaign()
 
     def _campaign(self) -> None:
-        """Ask whether an election could be won."""
+        """Start a pre-vote."""
         self._reset_election_timer()
         if not self._may_campaign():
             return
@@ -377,7 +379,8 @@ class Raft:
                 self._send(PreVote(voter, self.id, self.term + 1, self.last_index, self._last_term))
 
     def _may_campaign(self) -> bool:
-        """A replica that an uncommitted configuration removes still stands: nobody else may have its entries.
+        """Return whether this replica may campaign. One that an uncommitted configuration removes still may, because it
+        could be the only one with its entries.
 
         Its own vote does not count then (dissertation §4.2.2, figure 4.6).
         """
@@ -430,7 +433,7 @@ class Raft:
             self._become_follower(self.term, NO_REPLICA)
 
     def _count_votes(self) -> bool | None:
-        """True: a majority granted; False: no majority can any more; None: open."""
+        """Return True if a majority granted, False if no majority is possible, and None if undecided."""
         if quorum.holds(self.config, lambda voter: self._votes.get(voter, False)):
             return True
         if not quorum.holds(self.config, lambda voter: self._votes.get(voter, True)):
@@ -455,7 +458,7 @@ class Raft:
 
     def _on_pre_vote(self, message: PreVote) -> None:
         if self._quiesced:
-            # Asleep, silence says nothing about the leader: wake up, let it be heard of, answer when asked again.
+            # While quiesced, silence says nothing about the leader. Wake up, listen for it, and answer the retry.
             self._wake()
             return
         if message.term > self.term:
@@ -467,7 +470,7 @@ class Raft:
         self._send(PreVoteResponse(message.sender, self.id, self.term, False))
 
     def _on_vote(self, message: Vote) -> None:
-        """A vote of the own term (a higher one was adopted before, unless loyalty forbade it)."""
+        """Handle a vote request of the current term. A higher term was already adopted, unless `_is_loyal`."""
         if self._is_loyal() and not message.forced:
             return
         free = self.vote == message.sender or (self.vote == NO_REPLICA and self.leader == NO_REPLICA)
@@ -504,7 +507,7 @@ class Raft:
         self._append_own(KIND_NORMAL, b"")
 
     def _become_follower(self, term: int, leader: ReplicaId) -> None:
-        """Follow `leader` (0: nobody known) in `term`, which is never below the own one."""
+        """Follow `leader` (0 if unknown) in `term`, which is never below the current term."""
         if term > self.term:
             self.term = term
             self.vote = NO_REPLICA
@@ -518,7 +521,7 @@ class Raft:
         self._reset_election_timer()
 
     def _resign(self) -> None:
-        """What only a leader has ends with its leadership."""
+        """Clear the leader's state."""
         self._progress = {}
         self._peers = []
         self._sends_due = False
@@ -566,13 +569,13 @@ class Raft:
     # -- the leader: what it sends -----------------------------------------------------------------------------------
 
     def _emit_leader_messages(self) -> None:
-        """Everything a leader has to say now; called by `ready()`, when the LogView holds the whole log."""
+        """Emit the leader's pending messages. `ready()` calls this when the LogView holds the whole log."""
         if self._sends_due:
             self._sends_due = False
             told = True
             for peer in self._peers:
                 told = self._emit_appends(peer) and told
-            if told:  # appends carry the commit index to everyone who listens
+            if told:  # the appends carried the commit index to every peer
                 self._commit_notice_us = NEVER_US
         if self._heartbeat_due:
             self._emit_heartbeats()
@@ -580,8 +583,8 @@ class Raft:
     def _emit_appends(self, peer: Progress) -> bool:
         """Send what the peer lacks, as far as its window allows.
 
-        Returns False for a peer that lacks nothing, so that no append tells it the commit index. (One that may not be
-        sent to now is told when it may again.)
+        Returns False for an up-to-date peer, because no append then carries the commit index to it. (A paused peer
+        learns the index when sending resumes.)
         """
         appends_max, bytes_max = self.options.inflight_appends_max, self.options.inflight_bytes_max
         if peer.next > self.last_index and peer.state is State.REPLICATE:
@@ -630,7 +633,7 @@ class Raft:
                 Heartbeat(peer.replica, self.id, self.term, known, self._now_us, 0, quiesce)
             )
 
-    # -- the leader: answers, and what they commit -------------------------------------------------------------------
+    # -- the leader: replies and the commit index  -------------------------------------------------------------------
 
     def _on_append_response(self, message: AppendResponse) -> None:
         if self.role is not Role.LEADER:
@@ -705,7 +708,9 @@ class Raft:
             self._prune_configs()
             if not self._votes_self and self._configs[0][0] <= index and len(self._configs) == 1:
                 self._emit_heartbeats()
-                self._become_follower(self.term, NO_REPLICA)  # it removed itself (dissertation §4.2.2)
+                self._become_follower(
+                    self.term, NO_REPLICA
+                )  # the leader removed itself (dissertation §4.2.2)
 
     def _durable_indexes(self) -> dict[ReplicaId, int]:
         """How far each member holds the leader's log durably."""
@@ -714,7 +719,7 @@ class Raft:
         return values
 
     def _may_commit(self, index: int) -> bool:
-        """An old term's entry is committed only by one of the own term after it (Raft paper §5.4.2)."""
+        """An entry of an earlier term is committed only through a later one of this term (Raft paper §5.4.2)."""
         return index >= self._term_start
 
     # -- the leader: its lease ---------------------------------------------------------------------------------------
@@ -725,7 +730,7 @@ class Raft:
         if self.role is not Role.LEADER or self.commit < self._term_start or self._quiesced:
             return 0
         if self._lease_lost:
-            return 0  # the replica that was called may lead at any moment (L4)
+            return 0  # the transfer's target may become leader at any moment (L4)
         sent_us = self._lease_us
         if sent_us is None:
             sent_us = self._lease_us = self._quorum_sent_us()
@@ -737,13 +742,13 @@ class Raft:
         return sent_us + options.election_min_us * (100 - options.lease_drift_percent) // 100
 
     def _quorum_sent_us(self) -> int:
-        """The latest own send time that a majority of the voters has acknowledged; -1 for none."""
+        """Return the leader's latest send time that a majority of the voters has acknowledged, or -1."""
         values = {peer.replica: peer.acked_us for peer in self._peers}
         values[self.id] = NEVER_US
         return quorum.reached(self.config, values)
 
     def _note_ack(self, peer: Progress, sent_us: int) -> None:
-        """A peer acknowledged what was sent at `sent_us`."""
+        """Record a peer's acknowledgement of a message sent at `sent_us`."""
         now_us = self._now_us
         peer.active_us = peer.heard_us = now_us
         if peer.acked_us < sent_us <= now_us and sent_us >= self._lease_floor_us:
@@ -761,7 +766,7 @@ class Raft:
     def transfer(self, target: ReplicaId, now_us: int, payload: Callable[[], bytes] = bytes) -> None:
         """Hand leadership over: no proposals from now on, TimeoutNow as soon as `target` holds the whole log.
 
-        `payload` is asked, in the step that gives up the lease, for what TimeoutNow carries to the driver there (L4).
+        `payload` is called in the step that gives up the lease. TimeoutNow carries its result to the target (L4).
         """
         self._advance_now(now_us)
         if self.role is not Role.LEADER:
@@ -787,7 +792,7 @@ class Raft:
             self._messages.append(TimeoutNow(peer.replica, self.id, self.term, self._transfer_payload()))
 
     def _end_transfer(self) -> None:
-        """The target did not take over in time. If it was called, its lease is gone (L4): begin another term."""
+        """End a timed-out transfer. If TimeoutNow was sent, the lease is gone (L4), so start a new term."""
         self._transfer_to = NO_REPLICA
         self._transfer_us = NEVER_US
         if self._lease_lost and self._may_campaign():
@@ -796,7 +801,7 @@ class Raft:
     # -- the follower ------------------------------------------------------------------------------------------------
 
     def _follow(self, leader: ReplicaId) -> bool:
-        """Note a message of the term's leader: loyalty (L3) and the election timer start anew."""
+        """Record a message from the term's leader, which restarts the vote refusal (L3) and the election timer."""
         if self.role is not Role.FOLLOWER or self.leader != leader:
             if self.role is Role.LEADER or self.leader not in (NO_REPLICA, leader):
                 self._malformed()  # two leaders in one term
@@ -824,7 +829,7 @@ class Raft:
             if entries:
                 self._extend(entries)
         elif prev < self.commit:
-            # All below the commit index is the same in every log; go on from there.
+            # All logs agree up to the commit index, so continue from there.
             if end > self.commit:
                 self._merge(entries[self.commit - prev :])
             else:
@@ -915,7 +920,7 @@ class Raft:
         return self._restoring is not None
 
     def lose_state(self) -> None:
-        """The driver has given up what was applied: the replica is hollow from here on (invariant 11)."""
+        """Record that the driver has discarded the applied state, so that a snapshot is needed (invariant 11)."""
         self.hollow = True
         self._become_follower(self.term, self.leader if self.role is Role.FOLLOWER else NO_REPLICA)
 
@@ -928,7 +933,7 @@ class Raft:
         return message.index > self.commit and not self._holds(message.index, message.index_term)
 
     def awaits_snapshot(self, replica: ReplicaId) -> bool:
-        """Whether this replica leads, and wanted a snapshot for `replica` in this very term."""
+        """Whether this replica leads, and wanted a snapshot for `replica` in this term."""
         peer = self._progress.get(replica)
         return peer is not None and peer.state is State.SNAPSHOT
 
@@ -962,7 +967,7 @@ class Raft:
             self._ack = (message.sender, self.commit, -1)
             return
         if index <= self.last_index and self._term_at(index) == message.index_term:
-            self.commit = index  # the log holds what the snapshot ends with, so its suffix stays (P4)
+            self.commit = index  # the log holds the snapshot's last entry, so its suffix stays (P4)
             self._prune_configs()
             self._ack = (message.sender, index, -1)
             return
@@ -978,7 +983,7 @@ class Raft:
         self._ack = (message.sender, index, -1)
 
     def _restore_within_log(self, message: SnapshotMessage) -> None:
-        """What follows the snapshot may have been acknowledged, and stays (P4)."""
+        """Restore a snapshot and keep the later entries, which may have been acknowledged (P4)."""
         self._sync_log()
         self._handed = self.applied = message.index
         self.commit = max(self.commit, message.index)
@@ -987,16 +992,16 @@ class Raft:
         self._restore_handed = False
         self._ack = (message.sender, message.index, -1)
 
-    # -- sleep -------------------------------------------------------------------------------------------------------
+    # -- quiescence --------------------------------------------------------------------------------------------------
 
     @property
     def quiesced(self) -> bool:
-        """Whether the group sleeps, as far as this replica knows."""
+        """Whether the group is quiesced, as far as this replica knows."""
         return self._quiesced
 
     def quiesce(self, absent: Container[ReplicaId] = ()) -> bool:
-        """Put an idle, fully replicated group to sleep; returns False when it is not one. A leader's call. `absent`
-        peers are not waited for: the driver wakes the group when they are back."""
+        """On the leader, quiesce an idle, fully replicated group, or else return False. `absent` peers are ignored,
+        because the driver unquiesces the group when they return."""
         if self.role is not Role.LEADER or self._quiesced or self._transfer_to or self._restoring:
             return False
         last = self.last_index
@@ -1010,13 +1015,14 @@ class Raft:
         return True
 
     def unquiesce(self, now_us: int) -> None:
-        """Wake up: a leader beats again; a follower starts its election timer (its leader's node is thought dead)."""
+        """Unquiesce. A leader resumes heartbeats; a follower, whose leader is presumed dead, starts its election
+        timer."""
         self._advance_now(now_us)
         if self._quiesced:
             self._wake()
 
     def _wake(self) -> None:
-        """End quiescence: a leader beats at once and has no lease before a new quorum round (L3)."""
+        """End quiescence: a leader sends heartbeats at once and has no lease before a new quorum round (L3)."""
         self._quiesced = False
         if self.role is Role.LEADER:
             self._lease_floor_us = self._now_us
@@ -1043,11 +1049,11 @@ class Raft:
         return self._append_own(KIND_CONFIG, config.encode())
 
     def is_settled(self) -> bool:
-        """Whether this leader may change the configuration: what it knows of it is final (G2)."""
+        """Return whether this leader may change the configuration, because its view of it is final (G2)."""
         return self.commit >= self._term_start and self._configs[-1][0] <= self.applied
 
     def _must_follow(self, config: Config) -> None:
-        """Raise unless every quorum of it meets every quorum of the present one."""
+        """Raise unless every quorum of `config` intersects every quorum of the current configuration."""
         now = self.config
         if not config.is_well_formed() or not config.voters:
             raise ConfigRefused(f"not a membership: {config.voters}")
@@ -1062,11 +1068,11 @@ class Raft:
                 raise ProposalDropped(f"replica {voter} is no learner that has caught up")
 
     def may_promote(self, learner: ReplicaId) -> bool:
-        """A voter without the data would only be waited for (G4)."""
+        """Return whether a learner may be promoted. A voter without the data would only delay commits (G4)."""
         return self.has_caught_up(learner)
 
     def has_caught_up(self, replica: ReplicaId) -> bool:
-        """Whether a peer of this leader takes its entries, and lacks few."""
+        """Return whether a peer of this leader is replicating and lags by few entries."""
         peer = self._progress.get(replica)
         if peer is None or peer.state is not State.REPLICATE:
             return False
@@ -1074,7 +1080,7 @@ class Raft:
         return answers and self.last_index - peer.match <= CAUGHT_UP_ENTRIES
 
     def _maybe_leave_joint(self) -> None:
-        """Whoever leads ends a joint configuration (G3); a leader that it would remove steps aside first (G6)."""
+        """As leader, leave a joint configuration (G3). A leader that this would remove transfers first (G6)."""
         config = self.config
         if not config.outgoing or self.role is not Role.LEADER or self._transfer_to or not self.is_settled():
             return
@@ -1156,7 +1162,7 @@ class Raft:
             self._on_config_changed()
 
     def _find_match(self, index: int, term: int) -> int:
-        """The highest held index <= `index` whose term is <= `term`; terms ascend, so by halving."""
+        """The highest held index <= `index` whose term is <= `term`; terms ascend, so this bisects."""
         self._sync_log()
         low = self.log.first_index() - 1
         high = min(index, self.last_index)
@@ -1248,14 +1254,14 @@ class Raft:
         return HardState(self.term, self.vote, self.commit)
 
     def _release_bytes(self, committed: Any) -> None:
-        """Committed proposals of this leadership no longer count against the bound."""
+        """Committed proposals of this leadership no longer count against the limit."""
         start = self._term_start
         self._uncommitted_bytes -= sum(
             len(entry.data) for entry in committed if entry.index > start and entry.kind == KIND_NORMAL
         )
 
     def advance(self, number: int) -> None:
-        """The Ready of this number is done: durable, sent, its committed entries taken."""
+        """Finish the Ready with this number: it is durable and sent, and its committed entries were taken."""
         if not self._outstanding or number != self._ready_number:
             raise InternalError(f"advance({number}), but Ready {self._ready_number} is the last one")
         self._outstanding = False
@@ -1276,7 +1282,7 @@ class Raft:
         if self.applied < index <= self._handed:
             self.applied = index
 
-    # -- for people and tests ----------------------------------------------------------------------------------------
+    # -- status and checking  ----------------------------------------------------------------------------------------
 
     def status(self) -> Status:
         """A copy of the state."""

@@ -9,7 +9,7 @@ Reference: Ongaro's dissertation §3.5 (nextIndex, matchIndex), §10.2.1 (pipeli
 
 Invariants:
 1. match < next.
-2. `inflight` is empty unless REPLICATE, and its last indexes ascend; `inflight_bytes` is what it sums to.
+2. `inflight` is empty unless REPLICATE, and its last indexes ascend; `inflight_bytes` is the sum of its sizes.
 Driven by `txndb.raft.core`.
 """
 
@@ -51,31 +51,31 @@ class Progress:
         self.next = next_index
         self.state = State.PROBE
         self.probe_sent = False
-        """PROBE: one append is under way."""
+        """In PROBE, whether an append is in flight."""
         self.inflight: deque[tuple[int, int, int]] = deque()
-        """REPLICATE: (last index, sent_us, bytes) of each append not answered yet."""
+        """In REPLICATE, (last index, sent_us, bytes) of each unacknowledged append."""
         self.inflight_bytes = 0
         self.acked_us = -1
-        """The latest own send time that the peer has acknowledged: the lease's measure."""
+        """The latest send time that the peer has acknowledged. The lease is based on it."""
         self.active_us = now_us
-        """When it last gave a sign of life: check-quorum's measure."""
+        """When the peer last showed a sign of life. Check-quorum is based on it."""
         self.heard_us = now_us
-        """When it last said something itself."""
+        """When the peer last sent a message itself."""
 
     def may_send(self, inflight_max: int, bytes_max: int) -> bool:
-        """Whether an append with entries may go out now; where none is under way, of any size."""
+        """Return whether an append with entries may be sent now. If none is in flight, it may have any size."""
         if self.state is State.REPLICATE:
             return len(self.inflight) < inflight_max and self.inflight_bytes < bytes_max
         return self.state is State.PROBE and not self.probe_sent
 
     def sent(self, index: int, now_us: int, size: int) -> None:
-        """REPLICATE: an append of so many bytes that ends at `index` goes out."""
+        """Record, in REPLICATE, that an append of `size` bytes ending at `index` was sent."""
         self.inflight.append((index, now_us, size))
         self.inflight_bytes += size
         self.next = index + 1
 
     def accepted(self, index: int) -> bool:
-        """The peer durably matches up to `index`; returns whether that was news."""
+        """Record that the peer durably matches up to `index`, and return whether `match` advanced."""
         inflight = self.inflight
         while inflight and inflight[0][0] <= index:
             self.inflight_bytes -= inflight.popleft()[2]

@@ -1,4 +1,4 @@
-"""What a quorum is. Commits, votes, pre-votes, check-quorum, the lease and loyalty all count with `reached` (G1)."""
+"""Quorum arithmetic. Commits, votes, pre-votes, check-quorum, the lease and vote refusal all use `reached` (G1)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from txndb.raft.types import Config
 
 
 def majority_value(values: list[int]) -> int:
-    """The highest value that a majority reaches, of one value a voter; sorts `values`. -1 when there are none."""
+    """Return the highest value that a majority reaches, given one per voter, or -1 for none. Sorts `values`."""
     if not values:
         return -1
     values.sort()

@@ -1,4 +1,4 @@
-"""What the Raft core speaks: log entries, persistent state, messages, and what it hands to its driver.
+"""The Raft core's types: log entries, persistent state, messages, and the output to its driver.
 
 Every message is a msgspec struct encoded as an array with an integer tag; it names receiver, sender and term. Fields
 are only ever appended, with a default, so an older peer's bytes stay readable.
@@ -25,7 +25,7 @@ Natural = Annotated[int, NATURAL]
 """A number that a peer's bytes can make neither negative nor too large for the log's format."""
 
 KIND_NORMAL = 0
-"""An entry of the state machine's; empty data is the no-op that opens a term, which the driver skips."""
+"""A state machine entry. Empty data is the no-op that opens a term, which the driver skips."""
 KIND_CONFIG = 1
 """An entry that holds an encoded `Config`."""
 
@@ -39,7 +39,7 @@ class NotLeader(UnavailableError):
 
 
 class ProposalDropped(UnavailableError):
-    """The leader takes no such proposal now; nothing was proposed. The message says why."""
+    """The leader cannot accept this proposal now, and nothing was proposed. The message says why."""
 
 
 class ConfigRefused(TxndbError, sqlstate="55000"):
@@ -65,7 +65,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What must be durable before anything is sent on its strength. `commit` may lag; it is a hint for restarts."""
+    """The state that must be durable before dependent messages are sent. `commit` may lag; it is a hint for
+    restarts."""
 
     term: Natural = 0
     vote: ReplicaId = NO_REPLICA
@@ -77,7 +78,7 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
 
     voters: tuple[ReplicaId, ...] = ()
     outgoing: tuple[ReplicaId, ...] = ()
-    """While the configuration is joint: the voters of before. Since cluster version 3, as learners are."""
+    """The previous voters, in a joint configuration. Like learners, these exist since cluster version 3."""
     learners: tuple[ReplicaId, ...] = ()
 
     @property
@@ -87,7 +88,7 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def members(self) -> tuple[ReplicaId, ...]:
-        """All who are sent the log."""
+        """All replicas that receive the log."""
         return self.electorate + self.learners
 
     def encode(self) -> bytes:
@@ -113,7 +114,7 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What every message begins with."""
+    """The common header of all messages."""
 
     to: Annotated[ReplicaId, NATURAL]
     sender: Annotated[ReplicaId, NATURAL]
@@ -121,20 +122,20 @@ class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PreVote(Message, frozen=True, tag=1, gc=False):
-    """Would you vote for me in `term` (the sender's own + 1)? Changes nobody's term (dissertation §9.6)."""
+    """Asks for a pre-vote in `term` (the sender's term + 1). It changes no replica's term (dissertation §9.6)."""
 
     last_index: Natural
     last_term: Natural
 
 
 class PreVoteResponse(Message, frozen=True, tag=2, gc=False):
-    """Granted: `term` is the one asked for; refused: the voter's own."""
+    """The reply to `PreVote`. `term` is the requested term if granted, and otherwise the voter's."""
 
     granted: bool
 
 
 class Vote(Message, frozen=True, tag=3, gc=False):
-    """RequestVote. `forced`: the leader of the previous term gave up its lease, so loyalty to it does not count."""
+    """RequestVote. `forced` means that the previous leader gave up its lease, so voters need not protect it."""
 
     last_index: Natural
     last_term: Natural
@@ -172,22 +173,22 @@ class AppendResponse(Message, frozen=True, tag=6, gc=False):
 
 
 class Heartbeat(Message, frozen=True, tag=7, gc=False):
-    """`commit` <= what the receiver is known to match; `context` is 0 and not looked at, a place on the wire."""
+    """A heartbeat. `commit` is at most the receiver's match index. `context` is an unused wire field, always 0."""
 
     commit: Natural
     sent_us: int
     context: Natural
     quiesce: bool = False
-    """The group falls asleep: a receiver that holds and committed everything stops its election timer."""
+    """Whether the group quiesces. A receiver that holds and has committed every entry stops its election timer."""
 
 
 class HeartbeatResponse(Message, frozen=True, tag=8, gc=False):
-    """Echoes the heartbeat's `sent_us`; `context` is as there."""
+    """The reply to `Heartbeat`, which echoes its `sent_us`. `context` is unused."""
 
     sent_us: int
     context: Natural
     hollow: bool = False
-    """The sender has no state, whatever its log holds: only a snapshot helps it. Since cluster version 3."""
+    """Whether the sender has no state and needs a snapshot, whatever its log holds. Since cluster version 3."""
 
 
 class SnapshotMessage(Message, frozen=True, tag=9, gc=False):
@@ -243,11 +244,11 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False):
     term: int
     config: Config
     keeps_log: bool = False
-    """The log holds that entry, and what follows it stays."""
+    """Whether the log holds that entry, so that the later entries stay."""
 
 
 class SoftState(msgspec.Struct, frozen=True, gc=False):
-    """The volatile state a driver cares for."""
+    """The volatile state that a driver needs."""
 
     term: int
     role: Role
@@ -273,7 +274,7 @@ class Ready(msgspec.Struct):
     snapshots_wanted: list[ReplicaId]
     """5. send these a snapshot if the machine still `awaits_snapshot`, then call `report_snapshot`"""
     must_persist: bool
-    """Whether 1 holds anything."""
+    """Whether step 1 has anything to persist."""
 
 
 class LogView(Protocol):
@@ -296,11 +297,11 @@ class LogView(Protocol):
         """The entries lo <= index < hi, as many as fit in `bytes_max` of data, but at least one."""
 
     def append(self, entries: Sequence[Entry], /) -> None:
-        """Put entries at their indexes; whatever was there and beyond goes. The sequence itself is not kept."""
+        """Store entries at their indexes, replacing the log from there on. The sequence itself is not retained."""
 
 
 class Options(msgspec.Struct, frozen=True):
-    """One replica's settings. The election minimum is one for the whole cluster (rule L3)."""
+    """One replica's settings. The election minimum is the same for the whole cluster (rule L3)."""
 
     replica: ReplicaId
     heartbeat_us: int = limits.HEARTBEAT_US

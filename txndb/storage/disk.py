@@ -1,4 +1,4 @@
-"""What the storage layer needs of a disk, so that a body gives a real one and the simulator a faulty one.
+"""The storage layer's disk interface, so that a server can supply a real disk and the simulator a faulty one.
 
 All calls block and may raise `OSError`; the Raft log runs them in a worker. Names are relative to one directory.
 Driven by `txndb.storage.raftlog`; implemented by `txndb.server.disk.files` and `txndb.sim.machine.disk`.

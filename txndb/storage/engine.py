@@ -29,7 +29,7 @@ class WriteBatch:
         self.bytes += len(key) + len(value)
 
     def add(self, ops: list[Op], size: int) -> None:
-        """Several operations of so many bytes, about."""
+        """Add several operations of about `size` bytes in total."""
         self.ops += ops
         self.bytes += size
 
@@ -44,7 +44,7 @@ class WriteBatch:
 
 
 class Reader(Protocol):
-    """What reads need; an `Engine` is one, and so is a pinned view of one."""
+    """The read interface, which an `Engine` and a pinned view of one both implement."""
 
     def get(self, key: bytes) -> bytes | None:
         """The value at `key`."""

@@ -12,15 +12,15 @@ from txndb.storage.engine import Reader
 from txndb.storage.mvcc import WALK_MAX, decode_value, user_key
 
 PAIRS_MAX: Final = 2048
-"""That one page looks at: some milliseconds."""
+"""The most pairs that one page examines, which takes a few milliseconds."""
 
 Version = tuple[bytes, int, bytes | None]
-"""Key, timestamp and value; None for a deletion. They come by ascending key, of one key the newest first."""
+"""A key, timestamp and value (None for a deletion). Versions are sorted by key, and then newest first."""
 
 
 class Period(msgspec.Struct, frozen=True, array_like=True):
-    """Versions above `since`; with `whole` also the rows as they were then. `first_at`: of the span's first key, those
-    above it were in the page before."""
+    """Selects versions above `since`, and with `whole` also the rows as of `since`. Versions of the span's first key
+    above `first_at` were in the previous page."""
 
     since: int
     whole: bool
@@ -30,7 +30,7 @@ class Period(msgspec.Struct, frozen=True, array_like=True):
 def page(
     reader: Reader, start: bytes, end: bytes, at: int, period: Period, pairs_max: int
 ) -> tuple[list[Version], bytes, int]:
-    """The first versions up to `at`; then the key where the next page begins, b"" for none, and its `first_at`."""
+    """Return a page of versions up to `at`, the next page's start key (b"" for none), and its `first_at`."""
     found: list[Version] = []
     high = data_span(start, end)[1]
     pairs = reader.iterate(data_key(start, min(at, period.first_at)), high)

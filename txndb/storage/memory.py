@@ -99,7 +99,7 @@ class MemoryEngine:
         return engine
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
-        """Exact up to sampling: at most 256 pairs are weighed."""
+        """Estimate the span's size from a sample of about 256 pairs."""
         data = self._map
         low: int = data.bisect_left(start)
         high: int = data.bisect_left(end)

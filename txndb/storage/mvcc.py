@@ -10,7 +10,7 @@ Invariants
 3. GC removes only versions that no read at or above the threshold can see, and a tombstone only together with every
    version below it.
 
-Keys with many versions cost a seek, not a walk: after `WALK_MAX` versions of one key the iterator is made anew. Calls
+Keys with many versions cost a seek, not a walk: after `WALK_MAX` versions of one key a new iterator is created. Calls
 do not await, so the view is one view on one thread; a reader in a worker uses timestamps at which nothing is written.
 
 What it does not do: conflicts, locks, intents (prepared writes are the lock table's records); timestamps are given.
@@ -32,10 +32,10 @@ from txndb.storage.engine import PUT, Op, Reader, WriteBatch
 WALK_MAX: Final = 8
 """Versions of one key that are walked over before the iterator seeks (a seek costs about as much as ten steps)."""
 SCAN_EXAMINED_MAX: Final = 65_536
-"""Pairs one page looks at before it returns what it has, so that a selective predicate does not hold the loop."""
+"""The most pairs that one page examines, so that a selective predicate does not block the event loop."""
 LOOK_EVERY: Final = 16
-"""Pairs between two looks at whether a page is over. A look costs a fifth of a pair; a filter of one row may cost a
-millisecond."""
+"""The number of pairs between checks of a page's deadline. A check costs a fifth of a pair, and filtering one row may
+cost a millisecond."""
 
 TOMBSTONE: Final = b""
 _ESCAPE: Final = b"\x00"
@@ -44,26 +44,26 @@ _AFTER_VERSIONS: Final = b"\x02"
 """In place of the key terminator's last byte (01): above all versions of the key, below every other later key."""
 
 PAGE_ROWS_MAX: Final = 256
-"""Pairs that `page` looks at: a fraction of a millisecond."""
+"""The most pairs that `page` examines, which takes a fraction of a millisecond."""
 
 Predicate = Callable[[bytes, bytes], bool]
 
 Take = Callable[[bytes], int]
-"""Takes the values of visible rows in key order, joined into one array (`txndb.encoding.rows.join_rows`); how many
-bytes the answer may have by now, at most."""
+"""Consumes the values of visible rows in key order, joined into one array (`txndb.encoding.rows.join_rows`). Returns an
+upper bound on the size of the result so far."""
 
 
 class ScanReducer(msgspec.Struct, frozen=True):
-    """Answers a scan by something made of the rows' values: `start` gives the two functions of one answer, the second
-    of which makes it in the end. `rows_max`: so many rows are taken at once."""
+    """Reduces a scan's values to a result. `start` returns two functions: one consumes values, and the other produces
+    the result. At most `rows_max` rows are consumed at once."""
 
     start: Callable[[], tuple[Take, Callable[[], bytes]]]
     rows_max: int = PAGE_ROWS_MAX
 
 
 class ScanPage(msgspec.Struct, gc=False):
-    """`rows` are (key, value), in scan order. `resume_key` is None at the end of the span, else where the next page
-    goes on: its `start`, or with `reverse` its `end`. A page may be short, even empty, and still have one."""
+    """A page of (key, value) `rows` in scan order. `resume_key` is None at the end of the span, and otherwise the next
+    page's `start`, or with `reverse` its `end`. A short or empty page may still have a resume key."""
 
     rows: list[tuple[bytes, bytes]]
     max_version_ts: int
@@ -104,7 +104,7 @@ def delete(batch: WriteBatch, key: bytes, ts: int) -> None:
 
 
 def versions(writes: Sequence[tuple[bytes, bytes | None]], ts: int) -> list[Op]:
-    """What writes versions at one timestamp, tombstones where the value is None."""
+    """Return the operations that write versions at one timestamp. A value of None writes a tombstone."""
     suffix = b"\x00\x01" + (TIMESTAMP_MAX - ts).to_bytes(8, "big")
     return [
         (
@@ -117,7 +117,7 @@ def versions(writes: Sequence[tuple[bytes, bytes | None]], ts: int) -> list[Op]:
 
 
 def write_all(batch: WriteBatch, writes: Sequence[tuple[bytes, bytes | None]], ts: int) -> None:
-    """Write `versions`."""
+    """Add the operations of `versions` to a batch."""
     ops = versions(writes, ts)
     batch.add(ops, sum([len(key) + len(value) for _, key, value in ops]))
 
@@ -170,7 +170,7 @@ class JoinedPage(msgspec.Struct, gc=False):
 
 
 def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAGE_ROWS_MAX) -> JoinedPage:
-    """The first rows of [start, end) that are visible at `ts`: of about `pairs_max` pairs, or `SCAN_PAGE_BYTES_MAX`."""
+    """Return the first rows of [start, end) visible at `ts`, up to about `pairs_max` pairs or `SCAN_PAGE_BYTES_MAX`."""
     low, high = data_span(start, end)
     stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
     newest, decided, passed = b"\xff" * 8, b"", b""
@@ -187,7 +187,7 @@ def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAG
                 if raw != passed:
                     passed, walked = raw, 0
                 walked += 1
-                if walked >= WALK_MAX:  # the iterator is made anew where the next version that counts may be
+                if walked >= WALK_MAX:  # seek to the next version that may be relevant
                     walked = 0
                     at = raw[:-1] + _AFTER_VERSIONS if raw == decided else raw + stamp
                     break
@@ -209,7 +209,7 @@ def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAG
 
 
 PageBounds = tuple[int, int, int, Callable[[], bool]]
-"""Rows, bytes, pairs looked at, and whether the time is over."""
+"""A page's limits: rows, bytes, pairs examined, and a deadline check."""
 
 
 def _scan_forward(
@@ -282,7 +282,7 @@ def _scan_reverse(
     predicate: Predicate | None,
     bounds: PageBounds,
 ) -> ScanPage:
-    """Descending, a key's versions come oldest first, so a key is decided by its last suitable version."""
+    """Scan backwards. A key's versions then come oldest first, so its last visible version decides."""
     limit, bytes_max, examined_max, is_over = bounds
     low, high = data_span(start, end)
     stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
@@ -400,7 +400,7 @@ def gc(
                 walked += 1
                 if walked >= WALK_MAX:
                     walked = stepped = 0
-                    skipped_to = raw + stamp  # mostly there is nothing to skip
+                    skipped_to = raw + stamp  # usually there is nothing to skip
                 continue
             decided = raw
             walked = 0
@@ -417,7 +417,7 @@ def gc(
 
 
 def user_key(raw: bytes) -> bytes:
-    """Of an engine key without its timestamp."""
+    """Return the user key of an engine key whose timestamp was removed."""
     if len(raw) < 3 or raw[-2:] != b"\x00\x01":
         raise CorruptionError(f"an engine key without a terminator: {raw.hex()}")
     return raw[1:-2].replace(b"\x00\xff", b"\x00")

@@ -53,7 +53,7 @@ OP_OVERHEAD_BYTES: Final = 48
 """What a memtable entry takes beside key and value (skip list node, sequence number), roughly."""
 APPROXIMATE_PAIRS_MAX: Final = 10_000
 LOG_TOTAL_BYTES_MAX: Final = 1 << 40
-"""Out of reach: a total log size above this bound would make RocksDB switch memtables itself."""
+"""This is out of reach on purpose, because RocksDB would switch memtables itself above this total log size."""
 BACKLOG_MAX: Final = {
     "rocksdb.num-immutable-mem-table": 3,
     "rocksdb.num-files-at-level0": 24,
@@ -64,8 +64,8 @@ _OUT_OF_REACH: Final = 1 << 20
 
 
 class RocksEngine:
-    """An `Engine` in the directory `path`, which is created when missing. `on_read_failure` is told of what cannot be
-    read, before whoever asked: the process must end, for it would go on leading what it cannot serve."""
+    """An `Engine` in the directory `path`, which is created if missing. `on_read_failure` is called before a read error
+    is raised. It must end the process, which would otherwise keep leading ranges that it cannot serve."""
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class RocksEngine:
         return self._backward(at, start, options) if reverse else self._forward(at, start, options)
 
     def _forward(self, at: RdictIter, start: bytes, options: ReadOptions) -> Iterator[tuple[bytes, bytes]]:
-        """`options` is kept for as long as `at` lives."""
+        """Iterate forwards. The `options` argument keeps the options alive for as long as `at`."""
         key, value, following = at.key, at.value, at.next
         at.seek(start)
         while (found := key()) is not None:
@@ -111,7 +111,7 @@ class RocksEngine:
         self._must_be_at_the_end(at)
 
     def _backward(self, at: RdictIter, start: bytes, options: ReadOptions) -> Iterator[tuple[bytes, bytes]]:
-        """The binding's set_iterate_lower_bound (0.3.29) sets the upper bound: `start` is looked for here instead."""
+        """Iterate backwards. This checks `start` itself, as set_iterate_lower_bound (0.3.29) sets the upper bound."""
         valid, key, value, preceding = at.valid, at.key, at.value, at.prev
         at.seek_to_last()
         while valid():
@@ -123,7 +123,7 @@ class RocksEngine:
         self._must_be_at_the_end(at)
 
     def _must_be_at_the_end(self, at: RdictIter) -> None:
-        """An iterator that cannot read on is as invalid as one at the end of its span."""
+        """Raise if the iterator stopped on a read error, which otherwise looks like the end of its span."""
         try:
             at.status()
         except Exception as error:  # the binding raises plain Exception
@@ -268,7 +268,9 @@ def _open(path: str, options: Options) -> Rdict:
         text = _words(error)
         if text.startswith("Corruption"):
             raise _unreadable(path, error) from error
-        if re.search(r"\block\b", text, re.IGNORECASE):  # not the block of a damaged table
+        if re.search(
+            r"\block\b", text, re.IGNORECASE
+        ):  # match "lock", but not the "block" of a damaged table
             raise StoreError(
                 f"the data directory {path} is in use by another process",
                 hint="Stop the other node or choose another directory.",
@@ -310,8 +312,8 @@ def _options(cache_bytes: int) -> Options:
     table.set_block_cache(Cache(cache_bytes))
     table.set_bloom_filter(10, False)
     table.set_cache_index_and_filter_blocks(True)
-    # One index block a file outgrows a shard of the cache (512 KiB) at about two million rows; from then on every
-    # seek reads and decompresses it anew, 260 µs instead of 4. In partitions of 4 KiB it stays cached.
+    # A file's single index block outgrows a cache shard (512 KiB) at about two million rows. Every seek then reads and
+    # decompresses it again, 260 µs instead of 4. In partitions of 4 KiB it stays cached.
     table.set_index_type(BlockBasedIndexType.two_level_index_search())
     table.set_partition_filters(True)
     table.set_metadata_block_size(4096)

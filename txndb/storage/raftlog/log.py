@@ -10,8 +10,8 @@ Invariants
 1. One flush is in flight at a time, so a flush header attests everything before it (P6).
 2. What was queued before `barrier()` returned n is durable once `durable >= n` (completions name flushes, P1).
 3. A segment is created after the one before it is synced, is never appended to after a restart, and keeps one
-   descriptor. It is dropped when nothing pins it, what it held as the latest of its sort was rewritten in a durable
-   flush, and a later durable flush carried the raised floor (P2).
+   descriptor. It is dropped when nothing pins it, its records that were the latest of their kind were rewritten in a
+   durable flush, and a later durable flush carried the raised floor (P2).
 4. After a failed write or sync nothing more is written: the process must end, the restart rewrites the tail (P1).
 
 What it does not do: decide when to flush, attest or truncate; start threads. Driven by the node's store.
@@ -56,7 +56,7 @@ from txndb.storage.raftlog.replica import Queue, ReplicaLog
 
 RESERVE_NAME: Final = "reserve"
 FLOOR_CHECK_FLUSHES: Final = 64
-"""After truncations, the floor is looked at again at most this often."""
+"""After truncations, the floor is checked again at most once in this many flushes."""
 
 
 class Options:
@@ -112,7 +112,7 @@ class PendingFlush:
 
     @property
     def begins_segment(self) -> bool:
-        """Whether it is the first of its segment."""
+        """Whether this is the first flush of its segment."""
         return self._offset == 0
 
     def run(self) -> None:
@@ -136,12 +136,12 @@ class PendingFlush:
         self.done = True
 
     def _sync(self, file: File) -> None:
-        """What was written is durable from here on, and may be reported so (P1, P6)."""
+        """Make the written data durable, after which it may be reported as such (P1, P6)."""
         file.fdatasync()
 
 
 class RaftLog:
-    """See the module. `RaftLog.open` makes one."""
+    """The Raft log of a store, as described in the module docstring. `RaftLog.open` creates one."""
 
     def __init__(
         self, disk: Disk, store_id: bytes, rand_bytes: Callable[[int], bytes], options: Options
@@ -153,7 +153,7 @@ class RaftLog:
         self.floor = 1
         """Segments below it may be missing."""
         self.on_read_failure: Callable[[Exception], None] | None = None
-        """Ends the process: entries are read in the middle of steps that could not be taken back."""
+        """A callback that ends the process, because entries are read in the middle of steps that cannot be undone."""
         self._rand_bytes = rand_bytes
         self._options = options
         self._failure = ""
@@ -166,7 +166,7 @@ class RaftLog:
         self._segments: dict[int, Segment] = {}
         """By number, ascending; the last one is written to."""
         self._attested = Position(0, 0)
-        """Everything before it is known synced."""
+        """The position before which everything is known to be synced."""
         self._in_flight: PendingFlush | None = None
         self._unattested_records = False
         self._doomed: list[str] = []
@@ -191,8 +191,9 @@ class RaftLog:
         rand_bytes: Callable[[int], bytes],
         options: Options | None = None,
     ) -> RaftLog:
-        """Create the log in a directory without one, or recover it (blocks; everything read is durable when it
-        returns). `StoreError`: missing, foreign, of another version, there already; `CorruptionError`: rot."""
+        """Create the log in a directory without one, or recover it. This blocks, and everything read is durable on
+        return. Raises `StoreError` if the log is missing, foreign, of another version or already there, and
+        `CorruptionError` if it is corrupt."""
         if len(store_id) != STORE_ID_BYTES:
             raise ValueError(f"a store id has {STORE_ID_BYTES} bytes")
         log = cls(disk, store_id, rand_bytes, options or Options())
@@ -202,7 +203,7 @@ class RaftLog:
             if create:
                 if recovered is not None and recovered.record_count:
                     raise StoreError("the data directory holds a raft log but no store that belongs to it")
-                recovered = None  # an empty one is what a crash while creating it left
+                recovered = None  # a crash during creation leaves an empty log
             elif recovered is None:
                 raise StoreError("the raft log is missing from the data directory")
             log._begin(recovered, replay)
@@ -249,7 +250,7 @@ class RaftLog:
                 f"range {range_id}: replica {replica.replica_id} must be buried before {replica_id}"
             )
         if replica is not None:
-            replica.dead = True  # it never recorded anything; a handle to it must not begin to
+            replica.dead = True  # it never recorded anything, and a stale handle must not start to
         replica = self._replicas[range_id] = self._make_replica(range_id, replica_id)
         return replica
 
@@ -266,8 +267,8 @@ class RaftLog:
         return self._tombstones.get(range_id, 0)
 
     def bury(self, range_id: int, replica_id: int) -> None:
-        """Queue a tombstone: the range's replica with this id or a lower one ends; its records are forgotten. To remove
-        a replica, flush this first and delete its data then: `reconcile` finishes what a crash leaves of it."""
+        """Queue a tombstone for the range's replicas with this id or a lower one, and forget their records. To remove a
+        replica, flush the tombstone first and then delete its data; `reconcile` finishes the job after a crash."""
         if replica_id <= self._tombstones.get(range_id, 0):
             return
         self._tombstones[range_id] = replica_id
@@ -350,7 +351,7 @@ class RaftLog:
         return pending
 
     def end_flush(self, pending: PendingFlush) -> None:
-        """The flush ran without an error: it is durable."""
+        """Record that a flush has succeeded and is durable."""
         if pending is not self._in_flight or not pending.done:
             raise InternalError("end_flush of a flush that is not in flight or not done")
         segment = pending.segment
@@ -376,7 +377,7 @@ class RaftLog:
             replica.evict(last)
 
     def _close_sealed(self) -> None:
-        """Keep no descriptors of segments that are only read, if ever: a long log has hundreds."""
+        """Close the descriptors of sealed segments, because a long log has hundreds."""
         last = next(reversed(self._segments))
         for number, segment in self._segments.items():
             if segment.file is not None and number != last:
@@ -386,8 +387,8 @@ class RaftLog:
     # ---- dropping segments (P2)
 
     def _maintain_floor(self, current: int) -> None:
-        """Queue what keeps a higher floor possible: the state records of the segments to be dropped, and short tails
-        that pin the oldest ones when there are too many."""
+        """Queue the rewrites that let the floor rise: the state records of the segments to be dropped, and short tails
+        that pin the oldest segments when there are too many."""
         oldest = next(iter(self._segments))
         if self._floor_wanted or oldest >= current or oldest < self.floor:
             return
@@ -423,8 +424,8 @@ class RaftLog:
     # ---- reading old entries
 
     def read_entry(self, at: int, spot: int, index: int, term: int) -> Entry:
-        """A durable entry, verified with the whole flush that it is in. `CorruptionError`, `StoreError`: the process
-        must end, and `on_read_failure` is told first."""
+        """Read a durable entry and verify its whole flush. On `CorruptionError` or `StoreError` the process must end,
+        and `on_read_failure` is called first."""
         try:
             return self._read_entry(at, spot, index, term)
         except (CorruptionError, StoreError) as error:
@@ -469,7 +470,7 @@ class RaftLog:
         return self._has_reserve and self.disk.free_bytes() >= self._options.room_bytes_min
 
     def can_grow(self) -> bool:
-        """Whether entries of other leaders may be taken: what is free beyond them lets the node start again."""
+        """Return whether entries from other leaders may be accepted and still leave room for the node to restart."""
         return self.disk.free_bytes() >= self._options.room_bytes_min // 2
 
     def make_room(self, size: int) -> None:
@@ -493,16 +494,16 @@ class RaftLog:
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise
-            self.disk.unlink(RESERVE_NAME)  # somebody else took the room: try again later
+            self.disk.unlink(RESERVE_NAME)  # another writer took the space, so try again later
         else:
             self._has_reserve = True
         finally:
             file.close()
 
-    # ---- the end
+    # ---- failure and closing
 
     def poison(self, error: OSError) -> StoreError | DiskFullError:
-        """A write, sync or read failed: refuse everything from now on."""
+        """Refuse all further operations after a failed write, sync or read."""
         self._failure = f"the raft log failed and the node must restart: {error}"
         if error.errno == errno.ENOSPC:
             return DiskFullError(self._failure)

@@ -1,7 +1,8 @@
-"""At open, the engine's applied positions against the log's: what an interrupted step left, what must stop the node.
+"""Reconciliation of the engine's applied positions with the log at startup, after a step that a crash interrupted.
 
-The engine and the log are two durable things that a crash may leave apart by one step (rules P3, P4, P5). Per range the
-engine says which replica it holds and how far it applied. `reconcile` is pure; `apply_actions` queues the log's part.
+The engine and the log are separate durable stores, which a crash may leave one step apart (rules P3, P4, P5). Per range
+the engine says which replica it holds and how far it applied. `reconcile` is pure; `apply_actions` queues the log's
+part.
 
     engine replica <= tombstone, or below the log's replica    its data is a leftover: DeleteData           (P5)
     truncation <= applied <= last index, same term             sound; commit = max(commit, applied)       (P3, P1)
@@ -24,7 +25,7 @@ from txndb.storage.raftlog.replica import ReplicaLog
 
 
 class AppliedState(msgspec.Struct, frozen=True):
-    """What the engine holds of a range: whose data, applied up to where."""
+    """The engine's state of a range: which replica's data it holds, and the applied position."""
 
     replica_id: int
     index: int
@@ -53,7 +54,7 @@ class SetTruncation(msgspec.Struct, frozen=True, tag=True):
 
 
 class RaiseCommit(msgspec.Struct, frozen=True, tag=True):
-    """What is applied is committed, whatever commit index the last flush carried."""
+    """Raise the commit index to the applied index, whatever the last flush recorded."""
 
     range_id: int
     replica_id: int
@@ -71,8 +72,8 @@ Action = CompleteReset | SetTruncation | RaiseCommit | DeleteData
 
 
 def reconcile(log: RaftLog, applied: Mapping[int, AppliedState], hollow: Container[int] = ()) -> list[Action]:
-    """What to do, by range id; the engine is synced (P4). `CorruptionError` when log and engine contradict each
-    other. `hollow`: ranges whose state was given up on purpose (G8)."""
+    """Return the repairs to make, by range id. The engine must be synced (P4). Raises `CorruptionError` if the log and
+    the engine contradict each other. `hollow` holds the ranges whose state was discarded on purpose (G8)."""
     actions: list[Action] = []
     known = dict(log.replicas())
     tombstones = log.tombstones()

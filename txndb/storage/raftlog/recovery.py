@@ -9,11 +9,11 @@ value its successor says.
 Invariants
 1. Everything up to the attested position was known synced when a later header was written: it must be intact.
 2. The first bad flush of the head ends the log – unless any header beyond it, in the head or in an ignored segment,
-   attests past it: then synced bytes rotted, and `CorruptionError` stops the node with nothing touched.
+   attests past it: then synced bytes are corrupt, and `CorruptionError` stops the node with nothing touched.
 3. What follows the attested position was perhaps only in the page cache. It is returned as the tail, to be written
-   again into a new segment and synced before anybody acts on it.
+   again into a new segment and synced before it is acted on.
 
-What it does not find: rot in the one unattested flush at the end, which looks like a torn write.
+Recovery cannot detect corruption in the one unattested flush at the end, which looks like a torn write.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from txndb.storage.raftlog.replica import ReplicaLog
 
 
 class Recovered(msgspec.Struct):
-    """What was read. `segments` are the chain's numbers from the floor up to the attested position."""
+    """The result of recovery. `segments` are the chain's numbers from the floor up to the attested position."""
 
     segments: list[int]
     attested: Position
@@ -72,7 +72,7 @@ class Replay:
         self._make = make
 
     def apply(self, body: bytes, count: int, segment: int, offset: int) -> None:
-        """One flush's records; it is (or will be) at `offset` of `segment`."""
+        """Replay the records of one flush, which is or will be at `offset` of `segment`."""
         at = segment << 32 | offset
         for position, length, kind, range_id, replica_id, index, term in records(body, count):
             if kind == TOMBSTONE:
@@ -104,7 +104,7 @@ class Replay:
             del self.replicas[key]
 
     def finish(self) -> None:
-        """Everything was applied: check what came out."""
+        """Validate the result after all records were replayed."""
         ranges: dict[int, int] = {}
         for (range_id, replica_id), replica in self.replicas.items():
             if range_id in ranges:
@@ -226,7 +226,7 @@ def _find_head(disk: Disk, store_id: bytes | None, numbers: list[int]) -> _Loade
 
 
 def _check_end(number: int, data: bytes, magic: bytes | None, end: Position) -> None:
-    """Stop when a header in `data` says that more than `end` was synced once."""
+    """Raise `CorruptionError` if a header in `data` attests that more than `end` was synced."""
     for header in find_headers(data, number, magic, end.offset if number == end.segment else 0):
         if header.attested > end:
             raise CorruptionError(
@@ -237,7 +237,7 @@ def _check_end(number: int, data: bytes, magic: bytes | None, end: Position) -> 
 
 
 def _check_ignored(number: int, data: bytes, header: SegmentHeader | None, end: Position) -> None:
-    """An ignored segment says, by its header or its flushes' headers, what was synced before it."""
+    """Check that an ignored segment's headers attest nothing beyond `end`."""
     if header is not None and header.previous > end:
         raise CorruptionError(
             f"the raft log is damaged at {segment_name(end.segment)} offset {end.offset}: "

@@ -92,8 +92,8 @@ class ReplicaLog:
         self._cache_first = 1
         self._cache_new_bytes = 0
         self._hard_written: tuple[int, int, int] | None = None
-        # the segment of the latest record of each sort, 0 = none, QUEUED = not yet in one: what a dropped segment
-        # must not take with it (P2)
+        # The segment of the latest record of each kind (0: none, QUEUED: not yet flushed). These records must be
+        # rewritten before their segment is dropped (P2).
         self._hard_segment = 0
         self._truncation_segment = 0
         self._intent_segment = 0
@@ -116,7 +116,7 @@ class ReplicaLog:
         return self.truncation[1] if index == self.truncation[0] else 0
 
     def hard_state(self) -> tuple[int, int, int]:
-        """(term, vote, commit), the latest given; durable as the flushes go."""
+        """Return the latest (term, vote, commit), which becomes durable with a flush."""
         return self.term_number, self.vote, self.commit
 
     def entries(self, low: int, high: int, bytes_max: int = NO_LIMIT) -> list[Entry]:
@@ -154,7 +154,7 @@ class ReplicaLog:
         return sum(word & 0xFFFFFFFF for word in self._spot) + RECORD_BYTES * len(self._spot)
 
     def longest_tail(self, bytes_max: int) -> int:
-        """The first index from which on the entries held take no more than this."""
+        """Return the first index of the longest suffix that takes at most `bytes_max`."""
         size, index = 0, self.last_index()
         for word in reversed(self._spot):
             size += (word & 0xFFFFFFFF) + RECORD_BYTES
@@ -224,7 +224,8 @@ class ReplicaLog:
         self.commit = commit
 
     def truncate(self, index: int, term: int) -> None:
-        """Queue the removal of all entries up to `index`; the engine is durable there (rule P3). Lower: no effect."""
+        """Queue the removal of all entries up to `index`; the engine is durable there (rule P3). A lower index has no
+        effect."""
         self._check_alive()
         if index <= self.truncation[0]:
             return
@@ -285,8 +286,8 @@ class ReplicaLog:
             self._cache_first = index + 1
 
     def place(self, at: int) -> int:
-        """A flush at `at` takes everything queued: queue the hard state if it changed and place the new entries.
-        Returns the bytes of newly cached entries."""
+        """Assign the queued records to the flush at `at`, after queueing the hard state if it changed. Return the bytes
+        of newly cached entries."""
         if (self.term_number, self.vote, self.commit) != self._hard_written:
             self._write_hard_state()
         segment = at >> 32
@@ -331,7 +332,7 @@ class ReplicaLog:
         self._add(entries)
 
     def rewrite_state(self, below: int) -> None:
-        """Queue again what segments under `below` hold as the latest of its sort (rule P2)."""
+        """Queue again the latest record of each kind if it is in a segment under `below` (rule P2)."""
         if 0 < self._hard_segment < below:
             self._write_hard_state()
             self._touch()
@@ -343,7 +344,7 @@ class ReplicaLog:
     # ---- for recovery: records in the order they were written, the oldest perhaps missing
 
     def replay_entry(self, index: int, term: int, at: int, spot: int) -> None:
-        """An entry record. What was dropped below the floor may leave any start, but no gap after it."""
+        """Replay an entry record. Dropped segments may leave any first index, but no gap may follow it."""
         last = self._start + len(self._terms) - 1
         if not self._terms or index < self._start:
             del self._terms[:], self._spot[:], self._at[:]
@@ -359,7 +360,7 @@ class ReplicaLog:
         self._at.append(at)
 
     def replay_truncation(self, index: int, term: int, reset: bool, segment: int) -> None:
-        """A truncation or reset record."""
+        """Replay a truncation or reset record."""
         count = len(self._terms) if reset else max(0, index + 1 - self._start)
         del self._terms[:count], self._spot[:count], self._at[:count]
         if reset or index >= self._start:
@@ -381,7 +382,7 @@ class ReplicaLog:
         self.exists = True
 
     def finish_replay(self) -> None:
-        """All records were replayed: what is left must be a log."""
+        """Check, after all records were replayed, that the result is a valid log."""
         self._cache_first = self.last_index() + 1
         self.validate()
 
