@@ -57,7 +57,7 @@ def _member(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPlan:
         checks=(*_policy_checks(bound, table, cols), *binder.checks(table, cols)),
         generated=binder.generated(table, cols),
         conflict=conflict,
-        from_family=tuple(cells),
+        from_root=tuple(cells),
     )
 
 

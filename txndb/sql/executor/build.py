@@ -87,17 +87,13 @@ class Builder:
             else self.build(node)
         )
 
-    def root(
-        self, node: ph.Physical, target: TableCodec | None = None, keys_of: KeysOf | None = None
-    ) -> ops.Operator:
-        """The operator of all that a statement reads. `target`: each row begins with one to be changed there.
-        `keys_of` gives the keys of such rows where they are of several tables."""
+    def root(self, node: ph.Physical, keys_of: KeysOf | None = None) -> ops.Operator:
+        """Build the operator for all that a statement reads. `keys_of` gives the keys of the rows to modify."""
         before = self._locking
         built = self.build(node)
         if self._locking == before:
             return built
         alone = self._locking == before + 1
-        keys_of = keys_of if target is None else target.primary.unique_keys
         return LockAndRecheck(built, keys_of if alone else None)
 
     # --- leaves

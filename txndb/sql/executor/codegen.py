@@ -634,6 +634,14 @@ def batch_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr
     return made
 
 
+def batch_assign(gen: Codegen, values: Sequence[tuple[int, Expr]], width: int) -> Batch:
+    """`(rows, p, ctx) -> rows` of the first `width` columns, with new values at the given positions."""
+    given = dict(values)
+    cells = [gen.value(given[p]) if p in given else f"r[{p}]" for p in range(width)]
+    made: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+    return made
+
+
 def may_widen(expr: Expr) -> bool:
     """Whether the expression makes a new value that may be of any size."""
     if isinstance(expr, Call) and expr.source == "{0}":

@@ -17,7 +17,7 @@ from txndb.sql.binder.fk_relations import keyed_columns, tested_columns
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import parents_of, reshaper
-from txndb.sql.executor.context import Changed, ExecContext
+from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.foreign_keys import check_children, reference_of, references_to
@@ -44,7 +44,7 @@ async def settle(x: ExecContext) -> None:
         await x.env.routines.entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
 
 
-async def _follow(changed: Changed, x: ExecContext) -> None:
+async def _follow(changed: RowChanges, x: ExecContext) -> None:
     table, old, new, below = changed
     codec = table_codec(x.catalog, table)
     if new and not table.strategy:
@@ -62,7 +62,7 @@ async def _follow(changed: Changed, x: ExecContext) -> None:
     ):
         (parent,) = parents_of(x.catalog, table)
         reshape = reshaper(table, parent)
-        await _follow(Changed(parent, list(map(reshape, old)), list(map(reshape, new)), below), x)
+        await _follow(RowChanges(parent, list(map(reshape, old)), list(map(reshape, new)), below), x)
     if new and table.foreign_keys and not table.strategy:
         await _check_own(codec, old, new, x)
 

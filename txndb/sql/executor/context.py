@@ -24,7 +24,7 @@ SORTED_AT_ONCE_MAX = 16_384
 """Numbers, or texts: some ten milliseconds."""
 
 
-class Changed(NamedTuple):
+class RowChanges(NamedTuple):
     """Rows that a statement wrote: deleted (no `new`), inserted (no `old`), or changed one by one."""
 
     table: TableDesc
@@ -99,7 +99,7 @@ class ExecContext:
         """The view from which the nearest `LockRows` operator reads its targets."""
         self.held = 0
         self.work = Work()
-        self.changed: list[Changed] | None = None
+        self.changed: list[RowChanges] | None = None
         """What something follows from at the end of the statement (`aftermath`)."""
         self.deferred = deferred
         """What the transaction has still to check."""

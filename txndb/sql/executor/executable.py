@@ -19,35 +19,28 @@ from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
 from txndb.sql.executor.constraint_queue import settle
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.dml import Delete, DmlResult, Insert, Update
 from txndb.sql.executor.effects import Effects, rebatched
+from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.modifying_cte import run_together
 from txndb.sql.executor.operators.base import Limit, Operator, Rows
-from txndb.sql.executor.partitioning.batches import FamilyChange, FamilyInsert
-from txndb.sql.executor.partitioning.singly import FamilyChangeSingly, FamilyInsertSingly
-from txndb.sql.executor.rowbyrow import ChangeRowByRow, InsertRowByRow
 from txndb.sql.executor.statement_snapshot import watching
 from txndb.sql.plan.expr import Col, Const
 from txndb.sql.plan.physical import (
     ConstantRows,
-    DeletePlan,
     DistinctRows,
     FilterRows,
     HashAggregate,
     IndexScan,
-    InsertPlan,
     LimitRows,
     OutputColumn,
     Physical,
     Plan,
     ProjectRows,
     SortRows,
-    UpdatePlan,
 )
 
 T = TypeVar("T")
 
-_Change = Insert | Update | Delete | ChangeRowByRow | FamilyChange | FamilyChangeSingly
 SHORT_ROWS: Final = 10
 """A result of this many rows is held whole, however wide they are."""
 
@@ -99,13 +92,12 @@ class Executable:
         builder.effects = Effects(plan)
         steps_before = steps_taken()
         root = plan.root
-        change = _row_by_row if plan.calls else _change
-        self.operator: Operator | _Change
+        self.operator: Operator | ModifyTable
         if isinstance(root, Physical):
             self.operator = builder.root(_compact(root, plan))
         else:
-            self.operator = change(builder, root)
-        self.changes = [(number, change(builder, one)) for number, one in plan.changes]
+            self.operator = ModifyTable(builder, root, plan.calls)
+        self.changes = [(number, ModifyTable(builder, one, plan.calls)) for number, one in plan.changes]
         self.shares_rows = builder.shares_rows
         self.may_wait = plan.has_effects or steps_taken() - steps_before > FUNCTION_NODES
         """Whether it must run bridged: it calls a function that waits, or is large enough to have yield points."""
@@ -145,11 +137,11 @@ class Executable:
 
     async def _in_order(self, x: ExecContext) -> tuple[int, Rows]:
         """The changes in WITH that something reads come first, the others last, as in PostgreSQL."""
-        for number, change in self.changes[: self.plan.changes_read]:
-            x.working[number] = (await change.run(x)).rows or []
+        for number, cte in self.changes[: self.plan.changes_read]:
+            _, x.working[number] = await cte.run(x)
         made = await self._run(x)
-        for number, change in self.changes[self.plan.changes_read :]:
-            x.working[number] = (await change.run(x)).rows or []
+        for number, cte in self.changes[self.plan.changes_read :]:
+            _, x.working[number] = await cte.run(x)
         return made
 
     async def first(self, x: ExecContext, count: int) -> tuple[int, Rows]:
@@ -167,8 +159,7 @@ class Executable:
         if isinstance(operator, Operator):
             rows = await operator.collect(x)
             return len(rows), rows
-        result: DmlResult = await operator.run(x)
-        return result.count, result.rows if result.rows is not None else []
+        return await operator.run(x)
 
     def stream(self, x: ExecContext, *, to_the_end: bool = False) -> AsyncIterator[list[Row]]:
         """A query's rows in batches. With `to_the_end` the caller takes all of them, so rows that are made one at a
@@ -208,27 +199,6 @@ async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> Asy
             yield batch
     finally:
         x.release_shared()
-
-
-def _row_by_row(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> _Change:
-    if root.family is not None:
-        return (
-            FamilyInsertSingly(builder, root)
-            if isinstance(root, InsertPlan)
-            else FamilyChangeSingly(builder, root)
-        )
-    return InsertRowByRow(builder, root) if isinstance(root, InsertPlan) else ChangeRowByRow(builder, root)
-
-
-def _change(builder: Builder, root: InsertPlan | UpdatePlan | DeletePlan) -> _Change:
-    if root.family is not None:
-        return FamilyInsert(builder, root) if isinstance(root, InsertPlan) else FamilyChange(builder, root)
-    match root:
-        case InsertPlan():
-            return Insert(builder, root)
-        case UpdatePlan():
-            return Update(builder, root)
-    return Delete(builder, root)
 
 
 def _may_be_long(node: Any) -> bool:

@@ -31,11 +31,9 @@ from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
-from txndb.sql.executor.dml import Update
+from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.partitioning.referenced import stored_key
-from txndb.sql.executor.partitioning.singly import FamilyChangeSingly
-from txndb.sql.executor.rowbyrow import ChangeRowByRow
+from txndb.sql.executor.referenced_partition import stored_key
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec, column_type, table_codec
 from txndb.sql.executor.writer import RowWriter, in_turns, txn_of, value_text
@@ -51,7 +49,6 @@ from txndb.txn.api import Lock, Txn
 KEYS_AT_ONCE: Final = 2048
 FILTERED_KEYS_MAX: Final = 1024
 Filter = Callable[[Sequence[Any], Any], bytes]
-Setter = Update | ChangeRowByRow | FamilyChangeSingly
 Gone = dict[bytes, Row]
 """Keys that no row has any more, with the rows that had them."""
 
@@ -94,7 +91,7 @@ class Reference:
         """Whether the child's columns take just those values to be equal that the parent's do."""
         findable = all(own == other or not other for own, other in zip(ours, theirs, strict=True))
         self._path, self._depth = self._best_path() if self._alike and findable else (None, 0)
-        self._setters: dict[tuple[str, ...], Setter] = {}
+        self._setters: dict[tuple[str, ...], ModifyTable] = {}
         self._filters: dict[int, Filter | None] = {}
         """What finds rows of the child by the first column of the foreign key, by the number of values."""
 
@@ -224,7 +221,7 @@ class Reference:
             await self.check_gone(gone, x, restrict=action == "r")
         elif action == "c" and not new:
             delete = (
-                (await self._begun((), (), x)).change
+                (await self._begun((), (), x)).run_referential_action
                 if self.child.table.triggers or self.child.table.strategy
                 else RowWriter(self.child).delete
             )
@@ -360,11 +357,11 @@ class Reference:
             for key, group in groups.items():
                 new = successor[key]
                 given = x.with_params([new[p] for p in self.key.columns])
-                if isinstance(setter, Update) or await self._are_unchanged(group, x):
-                    await setter.change(group, given)
+                if not setter.row_at_a_time or await self._are_unchanged(group, x):
+                    await setter.run_referential_action(group, given)
                     continue
                 async for again in self._children({key: gone[key]}, x, Lock.EXCLUSIVE):
-                    await setter.change(again, given)
+                    await setter.run_referential_action(again, given)
 
     async def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
         """Whether rows of the child are still as they were read: a trigger of an earlier one may have written."""
@@ -388,18 +385,20 @@ class Reference:
         value: ast.Expr = ast.Default() if what == "DEFAULT" else ast.Literal("null", None)
         setter = await self._begun(names, (value,) * len(names), x)
         async for rows in self._children(gone, x, Lock.EXCLUSIVE):
-            await setter.change(rows, x)
+            await setter.run_referential_action(rows, x)
         if what == "DEFAULT":  # which may be the very key that went
             await self.check_gone(gone, x)
 
-    async def _begun(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> Setter:
+    async def _begun(
+        self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext
+    ) -> ModifyTable:
         """`_setter`, whose statement triggers fire even if no row refers."""
         setter = self._setter(names, values, x)
         if self.child.table.triggers:
-            await setter.change([], x)
+            await setter.run_referential_action([], x)
         return setter
 
-    def _setter(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> Setter:
+    def _setter(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> ModifyTable:
         """An UPDATE of the child that sets these columns, or without any a DELETE, to be given the rows."""
         known = (*(type(value).__name__ for value in values), *names)
         made = self._setters.get(known)
@@ -425,13 +424,8 @@ class Reference:
             plan = plan_statement(statement, node if names else ast.Delete(node.table, None))
             builder, root = Builder(x.catalog, len(plan.param_types)), plan.root
             assert isinstance(root, UpdatePlan | DeletePlan)
-            if root.family is not None:
-                made = FamilyChangeSingly(builder, root)
-            elif isinstance(root, UpdatePlan) and not plan.calls:
-                made = Update(builder, root)
-            else:
-                made = ChangeRowByRow(builder, root)
-            self._setters[known] = made
+            row_at_a_time = plan.calls or not names or root.inheritance is not None
+            made = self._setters[known] = ModifyTable(builder, root, row_at_a_time)
         return made
 
 

@@ -61,9 +61,8 @@ async def run_together(x: ExecContext, changes: Sequence[tuple[int, Any]], run: 
     assert txn is not None  # a statement that changes data is not run without
     waiting = CteWriteBuffer(txn)
     x.txn = waiting  # type: ignore[assignment]
-    for number, change in changes:
-        result = await change.run(x)
-        x.working[number] = result.rows or []
+    for number, cte in changes:
+        _, x.working[number] = await cte.run(x)
     made = await run(x)
     waiting.write()
     x.txn = txn

@@ -23,8 +23,8 @@ from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.ranges.lockitems import tie_of
 from txndb.sql import types
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
-from txndb.sql.executor.codegen import Batch, Codegen, Row
-from txndb.sql.executor.context import Changed, ExecContext
+from txndb.sql.executor.codegen import Batch, Codegen, Row, batch_assign
+from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import Expr
@@ -75,10 +75,7 @@ class Constraints:
         self.generate: Batch | None = None
         """Makes rows complete: `(rows, p, ctx) -> rows`; None where nothing is generated."""
         if generated:
-            gen = Codegen(layout, params)
-            made = dict(generated)
-            cells = [gen.value(made[p]) if p in made else f"r[{p}]" for p in range(codec.width)]
-            self.generate = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+            self.generate = batch_assign(Codegen(layout, params), generated, codec.width)
 
     async def first_violation(
         self, rows: Rows, x: ExecContext, event: str = ""
@@ -192,7 +189,7 @@ class RowWriter:
         if self.tells and (old or new):
             if x.changed is None:
                 x.changed = []
-            x.changed.append(Changed(self.codec.table, old, new))
+            x.changed.append(RowChanges(self.codec.table, old, new))
 
     async def insert(self, rows: Rows, x: ExecContext, after: SqlError | None = None) -> None:
         """New rows, unless one of their keys exists; `after` is the error of the next one."""

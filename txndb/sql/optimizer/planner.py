@@ -83,7 +83,7 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
         one
         for root in roots
         if not isinstance(root, Physical)
-        for one in (root.family.members if root.family else (root.table.id,))
+        for one in (root.inheritance.children if root.inheritance else (root.table.id,))
     ]
     if isinstance(plan.root, InsertPlan) and has_side_effects(plan.root.returning or ()):
         st.calls = st.may_write = True  # RETURNING currval() must run between two rows' defaults
@@ -243,7 +243,7 @@ def _plan_dml(st: BindContext, bound: BoundDml) -> Plan:
         else:
             root = DeletePlan(table=bound.table, input=physical, layout=layout, returning=bound.returning)
     if is_append_rel(bound.table):
-        root = msgspec.structs.replace(root, family=bind_members(st, bound))
+        root = msgspec.structs.replace(root, inheritance=bind_members(st, bound))
     output = None
     if bound.returning is not None:
         output = output_columns(st, list(bound.names), bound.returning)

@@ -354,7 +354,7 @@ class InheritancePlan(msgspec.Struct, frozen=True, eq=False):
     table: TableDesc
     levels: dict[int, PartitionLevel]
     condition: Expr
-    members: dict[int, InsertPlan]
+    children: dict[int, InsertPlan]
     """The plan for writing to each child table. These plans have no source."""
 
 
@@ -371,8 +371,8 @@ class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     views: tuple[tuple[str, Expr], ...] = ()
     """The conditions of views WITH CHECK OPTION, over the stored row."""
     returning: tuple[Expr, ...] | None = None
-    family: InheritancePlan | None = None
-    from_family: tuple[Expr, ...] = ()
+    inheritance: InheritancePlan | None = None
+    from_root: tuple[Expr, ...] = ()
     """For a child table: the expressions that convert a row of the hierarchy to a row of the child."""
 
 
@@ -397,7 +397,7 @@ class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     checks: tuple[tuple[str, Expr], ...] = ()
     generated: tuple[tuple[int, Expr], ...] = ()
     returning: tuple[Expr, ...] | None = None
-    family: InheritancePlan | None = None
+    inheritance: InheritancePlan | None = None
 
 
 class DeletePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -407,10 +407,11 @@ class DeletePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     input: Physical
     layout: dict[int, int]
     returning: tuple[Expr, ...] | None = None
-    family: InheritancePlan | None = None
+    inheritance: InheritancePlan | None = None
 
 
-Root = Physical | InsertPlan | UpdatePlan | DeletePlan
+ModifyPlan = InsertPlan | UpdatePlan | DeletePlan
+Root = Physical | ModifyPlan
 
 
 class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):

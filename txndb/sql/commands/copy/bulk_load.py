@@ -10,7 +10,7 @@ from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.backfill import IndexWriter, NewEntries
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.dml import Insert
+from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.writer import has_after_checks, unique_violation
 from txndb.sql.session.block import Block
@@ -21,28 +21,25 @@ from txndb.versions import Since
 class BulkLoader:
     """A bulk loader that replaces the INSERT operator for one COPY."""
 
-    def __init__(self, kv: KV, txn: Txn, insert: Insert) -> None:
-        codec, self._constraints = insert.codec, insert.constraints
+    def __init__(self, kv: KV, txn: Txn, target: ResultRelation) -> None:
+        codec, self._target = target.codec, target
         indexes = (codec.primary, *codec.secondary)
         self._entries = NewEntries(codec, indexes, unique_violation)
         self.writer = IndexWriter(kv, txn, codec.table.index_ids)
 
     async def insert(self, rows: Rows, x: ExecContext) -> None:
         """Store more rows, or raise the error of the first one that fails."""
-        if self._constraints.generate is not None:
-            rows = await x.map(self._constraints.generate, rows)
-        bad = await self._constraints.first_violation(rows, x)
-        writes = self._entries.of(rows if bad is None else rows[: bad[0]])
-        if bad is not None:
-            bad[1].row = bad[0]
-            raise bad[1]
+        rows, error = await self._target.complete_batch(rows, x)
+        writes = self._entries.of(rows)
+        if error is not None:
+            raise error
         await self.writer.write(writes)
 
 
-async def bulk_loader_for(block: Block, insert: Insert) -> BulkLoader | None:
+async def bulk_loader_for(block: Block, target: ResultRelation) -> BulkLoader | None:
     """Return a bulk loader if the table qualifies. It does not if there is a savepoint, which could not undo the rows,
     or an end-of-statement check, which could not see the rows in flight."""
-    kv, txn, table = block.services.kv, block.txn, insert.codec.table
+    kv, txn, table = block.services.kv, block.txn, target.table
     if txn is None or block.base is None or block.savepoints or kv.version_in_use < Since.UNLOCKED_INGEST:
         return None
     if table.strategy or has_after_checks(table):  # a partitioned table routes its rows to partitions
@@ -57,4 +54,4 @@ async def bulk_loader_for(block: Block, insert: Insert) -> BulkLoader | None:
             return None
         if [batch async for batch in txn.glance().scan(start, end, limit=1)]:
             return None
-    return BulkLoader(kv, txn, insert)
+    return BulkLoader(kv, txn, target)

@@ -31,8 +31,8 @@ from txndb.sql.commands.copy.writing import header_line, line_writer
 from txndb.sql.ddl.lookup import find_table, maybe_table, schema_id_of
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.constraint_queue import settle
-from txndb.sql.executor.dml import Insert
 from txndb.sql.executor.executable import Executable
+from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.table import column_type
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Param, transform
@@ -141,10 +141,10 @@ class CopyFrom:
         self.column_count = column_count
         """Number of columns of a line."""
         self.binary = batch.binary
-        assert isinstance(found.operator, Insert)
+        assert isinstance(found.operator, ModifyTable)
         self.insert = found.operator
         self.stored = _stored_rows(found)
-        table = found.operator.codec.table
+        table = found.operator.target.table
         self.found = found
         self.checks_at_end = (
             table.id in table.referenced_by
@@ -195,7 +195,9 @@ class CopyFrom:
         """Check the constraints of the rows before a malformed one, because their errors come first."""
         rows = self.batch.rows
         if rows and (
-            bad := await self.insert.constraints.first_violation(await self.x.call(self.stored, rows), self.x)
+            bad := await self.insert.target.constraints.first_violation(
+                await self.x.call(self.stored, rows), self.x
+            )
         ):
             bad[1].context = self.batch.context_with_text(bad[0])
             raise bad[1]
@@ -204,7 +206,7 @@ class CopyFrom:
         batch = self.batch
         given = batch.rows[:BATCH_ROWS]
         if not self.count and len(given) == BATCH_ROWS and not self.found.calls:
-            self.loader = await bulk_loader_for(self.block, self.insert)
+            self.loader = await bulk_loader_for(self.block, self.insert.target)
         try:
             done = await (self.loader or self.insert).insert(await self.x.call(self.stored, given), self.x)
         except SqlError as error:
@@ -212,7 +214,7 @@ class CopyFrom:
                 unique = error.code == "23505"
                 error.context = batch.context_of(error.row) if unique else batch.context_with_text(error.row)
             raise
-        self.count += len(given) if done is None else done.count
+        self.count += len(given) if done is None else done[0]
         batch.clear(len(given))
         if self.x.changed is not None and not self.checks_at_end:
             await settle(self.x)

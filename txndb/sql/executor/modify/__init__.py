@@ -1,0 +1,1 @@
+"""The executor of INSERT, UPDATE, DELETE and MERGE: `ModifyTable` and its parts."""

@@ -1,0 +1,220 @@
+"""A table or view that a statement writes to, with its constraints and its ON CONFLICT arbiters."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from txndb.errors import InternalError, SqlError, sql_error
+from txndb.limits import KEY_BYTES_MAX
+from txndb.sql.catalog.descriptors import ViewDesc
+from txndb.sql.executor.build import Builder
+from txndb.sql.executor.codegen import Codegen, Row, batch_assign, row_condition
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.exclusion import Exclusion
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.table import IndexCodec, table_codec
+from txndb.sql.executor.writer import (
+    Constraints,
+    RowWriter,
+    check_moves,
+    in_turns,
+    replace_rows,
+    txn_of,
+    unique_violation,
+    write_row,
+)
+from txndb.sql.plan.physical import ConflictClause, DeletePlan, InsertPlan, ModifyPlan
+from txndb.txn.api import Lock, Txn
+
+
+class ResultRelation:
+    """The compiled form of a table or view that is written. Its stored rows have the layout that the statement's
+    expressions use, so the conversions here do nothing; `routing.ChildRelation` overrides them."""
+
+    def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
+        self.table = plan.table
+        self.codec = table_codec(builder.catalog, plan.table)
+        self.is_view = isinstance(builder.catalog.descriptors.get(plan.table.id), ViewDesc)
+        checks, generated = ((), ()) if isinstance(plan, DeletePlan) else (plan.checks, plan.generated)
+        self.constraints = Constraints(self.codec, plan.layout, checks, builder.param_count, generated)
+        self.writer = RowWriter(self.codec)
+        if row_at_a_time:
+            self.writer.tells = False  # `ModifyState` queues the checks of all rows together
+        self._unique = [self.codec.primary] if self.table.has_primary_key else []
+        self._unique += self.writer.unique
+        self._arbiters: list[IndexCodec] = []
+        self._exclusions: list[Exclusion] = []
+        if isinstance(plan, InsertPlan) and plan.conflict is not None:
+            named = plan.conflict.arbiters
+            self._arbiters = [index for index in self._unique if not named or index.id in named]
+            self._exclusions = [
+                Exclusion(self.codec, index)
+                for index in self.codec.secondary
+                if index.index.operators and (not named or index.id in named)
+            ]
+        self._non_arbiters = [index for index in self._unique if index not in self._arbiters]
+
+    async def from_root(self, rows: Rows, x: ExecContext) -> Rows:
+        """Convert new rows from the layout of the table that the statement names."""
+        return rows
+
+    def to_root(self, row: Row) -> Row:
+        """Convert a stored row to the layout of the table that the statement names."""
+        return row
+
+    def positions(self, root_positions: Collection[int]) -> Collection[int]:
+        """Return the positions here of columns of the table that the statement names."""
+        return root_positions
+
+    def updated(self, old: Row, new: Row, assigned: Iterable[int]) -> Row:
+        """Return the stored row `old` with the assigned values of `new`, which has the named table's layout."""
+        return new
+
+    def accepts(self, row: Row, x: ExecContext) -> bool:
+        """Return False if a stored row has to be routed to another partition."""
+        return True
+
+    def is_indexed(self, positions: set[int]) -> bool:
+        """Return whether any index stores one of these columns."""
+        codec = self.codec
+        stored = {p for index in (codec.primary, *codec.secondary) for p in (*index.columns, *index.written)}
+        return not positions.isdisjoint(stored.union(*(index.written for index in codec.inverted)))
+
+    async def complete(self, row: Row, x: ExecContext, event: str) -> Row:
+        """Compute the generated columns of one row, and check its constraints."""
+        if self.constraints.generate is not None:
+            (row,) = await x.call(self.constraints.generate, [row])
+        await self.constraints.test([row], x, event)
+        return row
+
+    async def complete_batch(self, rows: Rows, x: ExecContext) -> tuple[Rows, SqlError | None]:
+        """Compute generated columns, and return the rows before the first that violates a constraint, with its error.
+        The caller checks the unique keys of those rows before it raises, because their errors come first."""
+        if self.constraints.generate is not None:
+            rows = await x.map(self.constraints.generate, rows)
+        bad = await self.constraints.first_violation(rows, x)
+        if bad is None:
+            return rows, None
+        at, error = bad
+        error.row = at
+        return rows[:at], error
+
+    async def insert(self, rows: Rows, x: ExecContext, conflict: OnConflict | None = None) -> Rows:
+        """Insert a batch, and return the rows as they were written."""
+        rows, error = await self.complete_batch(rows, x)
+        if conflict is not None:
+            return await self._upsert(rows, x, conflict, error)
+        await self.writer.insert(rows, x, error)
+        return rows
+
+    async def update(self, old: Rows, new: Rows, x: ExecContext, in_place: bool) -> Rows:
+        """Update a batch, and return the rows as they were written. `in_place`: no index entry changes."""
+        new, error = await self.complete_batch(new, x)
+        if error is not None:
+            if not in_place:
+                await check_moves(self.codec, txn_of(x), old[: len(new)], new)
+            error.row = None  # it numbers the rows of an INSERT or COPY only
+            raise error
+        await self.writer.replace(old, new, x, in_place=in_place)
+        return new
+
+    async def lock_new_keys(self, rows: Rows, x: ExecContext) -> None:
+        """Lock the unique keys that new rows will probably have in one request, so that no row waits for its own."""
+        if len(rows) > 1 and self._unique:
+            async for piece in in_turns(len(rows)):
+                keys = dict.fromkeys(key for at in piece for _, key in _keys(rows[at], self._unique))
+                await txn_of(x).get([key for key in keys if len(key) <= KEY_BYTES_MAX], Lock.EXCLUSIVE)
+
+    async def find_conflict(self, row: Row, txn: Txn) -> Row | None:
+        """Return the first stored row that conflicts with `row` on an arbiter index."""
+        for index, key in _keys(row, self._arbiters):
+            (value,) = await txn.get([key], Lock.EXCLUSIVE)
+            if value is None:
+                continue
+            if not index.primary:
+                entry = index.decode(value)
+                primary = self.codec.primary_key_of_values([entry[s] for s in index.pk_slots])
+                (value,) = await txn.get([primary], Lock.EXCLUSIVE)
+                if value is None:
+                    raise InternalError(f"index {index.index.name} has an entry without a row")
+            return self.codec.decode(value)
+        for exclusion in self._exclusions:
+            if await exclusion.refuses(row, txn):
+                return row  # only DO NOTHING has such arbiters, and it does not read the row
+        return None
+
+    async def _upsert(self, rows: Rows, x: ExecContext, conflict: OnConflict, error: SqlError | None) -> Rows:
+        """Insert, skip or update each row, which sees those before it. Then raise `error`, which is the next row's."""
+        txn, codec, indexes = txn_of(x), self.codec, self._arbiters + self._non_arbiters
+        await txn.get(
+            list(dict.fromkeys(key for row in rows for _, key in _keys(row, indexes))), Lock.EXCLUSIVE
+        )
+        mark = txn.savepoint()
+        written: set[bytes] = set()
+        results: Rows = []
+        inserted: Rows = []
+        old: Rows = []
+        updated: Rows = []
+        try:
+            for row in rows:
+                existing = await self.find_conflict(row, txn)
+                if existing is None:
+                    for index, key in _keys(row, self._non_arbiters):
+                        if await txn.get([key], Lock.EXCLUSIVE) != [None]:
+                            raise unique_violation(codec, index.index, row)
+                    write_row(codec, txn, row)
+                    inserted.append(stored := row)
+                elif (
+                    new := conflict.resolve(existing, row, codec.key_of(existing) in written, x)
+                ) is not None:
+                    stored = await self.complete(new, x, "UPDATE")
+                    await replace_rows(codec, txn, [existing], [stored])
+                    old.append(existing)
+                    updated.append(stored)
+                else:
+                    continue
+                written.add(codec.key_of(stored))
+                results.append(stored)
+            if error is not None:
+                raise error
+        except SqlError:
+            txn.rollback_to(mark)
+            raise
+        self.writer.tell(x, [], inserted)
+        self.writer.tell(x, old, updated)
+        return results
+
+
+def _keys(row: Row, indexes: Sequence[IndexCodec]) -> list[tuple[IndexCodec, bytes]]:
+    """Return the keys of a row in those of the unique indexes where it can conflict."""
+    return [(index, index.unique_key(row)) for index in indexes if index.primary or index.is_alone(row)]
+
+
+class OnConflict:
+    """The action of ON CONFLICT: DO NOTHING or DO UPDATE."""
+
+    def __init__(self, clause: ConflictClause, width: int, params: int) -> None:
+        self.assigned = [position for position, _ in clause.assignments]
+        self._assign = self._applies = None
+        if clause.update:
+            self._assign = batch_assign(Codegen(clause.layout, params), clause.assignments, width)
+        if clause.condition is not None:
+            self._applies = row_condition(Codegen(clause.layout, params), (clause.condition,))
+
+    def resolve(self, existing: Row, proposed: Row, is_own: bool, x: ExecContext) -> Row | None:
+        """Return the row that replaces `existing`, or None to leave it. `is_own`: this statement wrote `existing`."""
+        if self._assign is None:
+            return None
+        if is_own:
+            raise affected_twice("ON CONFLICT DO UPDATE")
+        both = existing + proposed
+        if self._applies is not None and not self._applies(both, x.params, x.env):
+            return None
+        new: Row = self._assign([both], x.params, x.env)[0]
+        return new
+
+
+def affected_twice(command: str) -> SqlError:
+    """Return the error for two source rows that match the same target row."""
+    hint = "Ensure that no two rows of the source have the same key."
+    return sql_error("21000", f"{command} command cannot affect row a second time", hint=hint)

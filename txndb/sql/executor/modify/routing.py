@@ -1,0 +1,126 @@
+"""Tuple routing: finds the child table that stores a row of a partitioned table or of an inheritance hierarchy.
+
+The statement's expressions use the *root layout*, which is that of the append relation (`binder.inheritance`): the
+columns of the named table, then the id of the child, then the row as the child stores it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from txndb.errors import SqlError, sql_error
+from txndb.sql.catalog.descriptors import TableDesc
+from txndb.sql.catalog.inheritance import positions_in, reshaper, shown_columns
+from txndb.sql.executor.build import Builder
+from txndb.sql.executor.codegen import Codegen, Row, batch_project, row_condition, row_tuple
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.modify.relation import ResultRelation
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.writer import in_turns
+from txndb.sql.plan.logical import PartitionLevel
+from txndb.sql.plan.physical import PARTITION_CHECK, InsertPlan, ModifyPlan
+from txndb.sql.types import format_text
+
+
+class ChildRelation(ResultRelation):
+    """A table of the hierarchy that stores rows. It converts them to and from the root layout."""
+
+    def __init__(
+        self, builder: Builder, plan: InsertPlan, row_at_a_time: bool, root: TableDesc, layout: dict[int, int]
+    ) -> None:
+        super().__init__(builder, plan, row_at_a_time)
+        self._from_root = batch_project(Codegen(layout, builder.param_count), plan.from_root)
+        self._to_root = reshaper(plan.table, root)
+        self._out_of_bounds = dict(self.constraints.checks).get(PARTITION_CHECK)
+        visible = [column.position for column in shown_columns(root).values()]
+        self._positions = dict(zip(visible, positions_in(plan.table, root, visible), strict=True))
+
+    async def from_root(self, rows: Rows, x: ExecContext) -> Rows:
+        return await x.map(self._from_root, rows)
+
+    def to_root(self, row: Row) -> Row:
+        return (*self._to_root(row), self.table.id, row)
+
+    def positions(self, root_positions: Collection[int]) -> Collection[int]:
+        return [self._positions[position] for position in root_positions]
+
+    def updated(self, old: Row, new: Row, assigned: Iterable[int]) -> Row:
+        cells = list(old)
+        for position in assigned:
+            cells[self._positions[position]] = new[position]
+        return tuple(cells)
+
+    def accepts(self, row: Row, x: ExecContext) -> bool:
+        return self._out_of_bounds is None or not self._out_of_bounds([row], x.params, x.env)
+
+
+class TupleRouter:
+    """The children of one plan's target. Each is compiled when a row first needs it."""
+
+    def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
+        assert plan.inheritance is not None
+        self._builder, self._plan, self._layout = builder, plan.inheritance, plan.layout
+        self._width, self._row_at_a_time = plan.table.next_position, row_at_a_time
+        self.table = self._plan.table
+        self._children: dict[int, ChildRelation] = {}
+        self._in_bounds = row_condition(Codegen(plan.layout, builder.param_count), (self._plan.condition,))
+        self._keys = {
+            table_id: row_tuple(Codegen(plan.layout, builder.param_count), level.key)
+            for table_id, level in self._plan.levels.items()
+        }
+
+    def _child(self, table_id: int) -> ChildRelation:
+        if table_id not in self._children:
+            self._children[table_id] = ChildRelation(
+                self._builder, self._plan.children[table_id], self._row_at_a_time, self.table, self._layout
+            )
+        return self._children[table_id]
+
+    def locate(self, row: Row) -> tuple[ResultRelation, Row]:
+        """Return the child that a row was read from, and the row as it is stored there."""
+        return self._child(row[self._width - 2]), row[self._width - 1]
+
+    def primary_keys(self, rows: Rows) -> list[bytes]:
+        """Return the primary keys of rows that were read."""
+        return [child.codec.key_of(stored) for child, stored in map(self.locate, rows)]
+
+    def route(self, row: Row, x: ExecContext) -> ResultRelation:
+        """Return the partition for a new row; raise 23514 if there is none."""
+        at, levels = self.table.id, self._plan.levels
+        if not self._in_bounds(row, x.params, x.env):
+            name = self.table.name
+            raise sql_error(
+                "23514", f'new row for relation "{name}" violates partition constraint', table=name
+            )
+        while at in levels:
+            level, key = levels[at], self._keys[at](row, x.params, x.env)
+            at = level.division.find(key)
+            if not at:
+                raise _no_partition(level, key, x)
+        return self._child(at)
+
+    async def route_batch(
+        self, rows: Rows, x: ExecContext
+    ) -> tuple[dict[ResultRelation, list[int]], SqlError | None]:
+        """Return the numbers of each partition's rows, up to the first row that has no partition, and its error."""
+        groups: dict[ResultRelation, list[int]] = {}
+        async for piece in in_turns(len(rows)):
+            for at in piece:
+                try:
+                    groups.setdefault(self.route(rows[at], x), []).append(at)
+                except SqlError as error:
+                    error.row = at
+                    return groups, error
+        return groups, None
+
+
+def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
+    table, pairs = level.table, zip(level.division.types, key, strict=True)
+    names = ", ".join(part.expression for part in table.partition_key)
+    values = ", ".join(
+        "null" if value is None else format_text(type_, value, x.env) for type_, value in pairs
+    )
+    detail = f"Partition key of the failing row contains ({names}) = ({values})."
+    return sql_error(
+        "23514", f'no partition of relation "{table.name}" found for row', detail=detail, table=table.name
+    ).showing(table, [column.position for column in table.columns if not column.hidden])

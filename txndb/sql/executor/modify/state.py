@@ -1,0 +1,243 @@
+"""Row-at-a-time DML, for triggers, user-defined functions, check options, MERGE and rows that change partition.
+
+Each row is computed, passed to the BEFORE triggers, checked and written before the next, which may depend on it. The
+statement reads its tables as they were when it began (`StatementSnapshot`).
+
+In a hierarchy, the named table fires its statement triggers and each child its row triggers. A row that leaves its
+partition is deleted there and inserted elsewhere, but for foreign keys to the named table it counts as updated.
+
+Invariant: a row is modified only if it is still what was read, so that the right index entries are deleted. A row that
+the statement has itself modified is skipped; one that its triggers or functions have modified is an error (27000).
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import Final
+
+from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.sql.catalog.inheritance import ancestors_of
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.context import ExecContext, RowChanges
+from txndb.sql.executor.modify.relation import ResultRelation, affected_twice
+from txndb.sql.executor.modify.statement import EVENTS, CompiledDml
+from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.statement_snapshot import StatementSnapshot
+from txndb.sql.executor.triggers import Triggers
+from txndb.sql.executor.writer import has_after_checks, txn_of
+from txndb.txn.api import Lock
+
+ROW_WORK: Final = 32
+"""A row here takes as long as this many rows of an operator."""
+
+
+class _RelationState:
+    """The triggers of one result relation in one execution, and the rows that were written to it."""
+
+    def __init__(
+        self, relation: ResultRelation, triggers: dict[str, Triggers], snapshot: StatementSnapshot
+    ) -> None:
+        self.relation, self.triggers, self._snapshot = relation, triggers, snapshot
+        self.changes = {event: RowChanges(relation.table, [], []) for event in triggers}
+
+    def is_own(self, row: Row) -> bool:
+        """Return whether this statement has written the row with this row's key."""
+        return not self.relation.is_view and self._snapshot.is_own(self.relation.codec.key_of(row))
+
+    async def insert(self, row: Row, x: ExecContext) -> None:
+        if not self.relation.is_view:
+            await self.relation.writer.insert([row], x)
+        self.changes["INSERT"].new.append(row)
+        self.triggers["INSERT"].after(None, row)
+
+    async def update(self, old: Row, new: Row, x: ExecContext) -> None:
+        if not self.relation.is_view:
+            await self._check_unmodified(old, "updated", x)
+            await self.relation.writer.replace([old], [new], x)
+        self.changes["UPDATE"].old.append(old)
+        self.changes["UPDATE"].new.append(new)
+        self.triggers["UPDATE"].after(old, new)
+
+    async def delete(self, old: Row, x: ExecContext) -> bool:
+        """Delete a row, unless a BEFORE trigger skips it; return whether it was deleted."""
+        if self.triggers["DELETE"].before(old, None) is None:
+            return False
+        if not self.relation.is_view:
+            await self._check_unmodified(old, "deleted", x)
+            await self.relation.writer.delete([old], x)
+        self.changes["DELETE"].old.append(old)
+        self.triggers["DELETE"].after(old, None)
+        return True
+
+    async def _check_unmodified(self, old: Row, verb: str, x: ExecContext) -> None:
+        codec = self.relation.codec
+        if self._snapshot.was_written(key := codec.key_of(old)):
+            (now,) = await txn_of(x).get([key], Lock.EXCLUSIVE)
+            if now is None or codec.encode(codec.decode(now)) != codec.encode(old):
+                raise sql_error(
+                    "27000",
+                    f"tuple to be {verb} was already modified by an operation triggered by the current command",
+                    hint="Change other rows in an AFTER trigger.",
+                )
+
+
+class ModifyState:
+    """One row-at-a-time execution. Creating it fires the BEFORE STATEMENT triggers."""
+
+    def __init__(self, dml: CompiledDml, x: ExecContext, snapshot: StatementSnapshot) -> None:
+        self._dml, self._x, self._snapshot = dml, x, snapshot
+        table, is_plain = dml.target.table, dml.router is None
+        self._triggers = {
+            event: Triggers(x, table, event, dml.assigned, rows=is_plain) for event in dml.events
+        }
+        self._states = {dml.target: _RelationState(dml.target, self._triggers, snapshot)} if is_plain else {}
+        self._root_deletes, self._root_updates = RowChanges(table, [], []), RowChanges(table, [], [])
+        """The changes to a partitioned table as a whole, for the foreign keys that refer to it or to an ancestor."""
+        self._count = 0
+        self._returned: Rows = []
+        for triggers in self._triggers.values():
+            triggers.begin()
+
+    def _state(self, relation: ResultRelation) -> _RelationState:
+        if relation not in self._states:
+            assigned = relation.positions(self._dml.assigned)
+            triggers = {
+                event: Triggers(self._x, relation.table, event, assigned, named=False) for event in EVENTS
+            }
+            self._states[relation] = _RelationState(relation, triggers, self._snapshot)
+        return self._states[relation]
+
+    async def insert_rows(self, rows: Rows) -> None:
+        """Process a batch of the source of an INSERT or COPY."""
+        x, router = self._x, self._dml.router
+        if router is None:
+            await self._dml.target.lock_new_keys(rows, x)
+        else:
+            for child, numbers in (await router.route_batch(rows, x))[0].items():
+                await child.lock_new_keys(await child.from_root([rows[at] for at in numbers], x), x)
+        for at, row in enumerate(rows):
+            await x.give_way(ROW_WORK)
+            try:
+                await self._insert(row)
+            except SqlError as error:
+                error.row = at
+                raise
+
+    async def modify_rows(self, rows: Rows) -> None:
+        """Process the input of an UPDATE, DELETE or MERGE."""
+        x, dml = self._x, self._dml
+        for row in rows:
+            await x.give_way(ROW_WORK)
+            action = next(
+                (a for a in dml.actions if a.applies is None or a.applies(row, x.params, x.env)), None
+            )
+            if action is None or not action.event:
+                continue
+            if action.event == "INSERT":
+                await self._insert(action.new_row(row, x))
+                continue
+            relation, old = dml.locate(row)
+            state = self._state(relation)
+            if state.is_own(old):
+                if dml.is_merge:
+                    raise affected_twice("MERGE")
+            elif action.event == "UPDATE":
+                await self._update(state, old, row, action.new_row(row, x))
+            elif await state.delete(old, x):
+                self._finish_row("DELETE", row, None)
+
+    async def _prepare_insert(self, row: Row, event: str) -> tuple[_RelationState, Row | None]:
+        """Route a new row, fire its BEFORE triggers and check it. The row is None if a trigger skips it."""
+        x, router = self._x, self._dml.router
+        relation = self._dml.target if router is None else router.route(row, x)
+        state, (stored,) = self._state(relation), await relation.from_root([row], x)
+        triggers = state.triggers["INSERT"]
+        new = triggers.before(None, stored)
+        if new is None:
+            return state, None
+        if any(trigger.parent_id for trigger in triggers.before_rows) and not relation.accepts(new, x):
+            raise FeatureNotSupportedError("a BEFORE INSERT trigger cannot move a row to another partition")
+        return state, await relation.complete(new, x, event)
+
+    async def _insert(self, row: Row) -> None:
+        x, conflict = self._x, self._dml.conflict
+        state, new = await self._prepare_insert(row, "INSERT")
+        if new is None:
+            return
+        relation = state.relation
+        if conflict is None or (existing := await relation.find_conflict(new, txn_of(x))) is None:
+            await state.insert(new, x)
+            self._finish_row("INSERT", None, relation.to_root(new))
+        elif conflict.assigned:
+            read = relation.to_root(existing)
+            if (
+                resolved := conflict.resolve(read, relation.to_root(new), state.is_own(existing), x)
+            ) is not None:
+                await self._update(state, existing, read, resolved)
+
+    async def _update(self, state: _RelationState, old: Row, read: Row, values: Row) -> None:
+        """Update the stored row `old`. `read` is the input row that it came from, and `values` the new root row."""
+        x, dml, relation = self._x, self._dml, state.relation
+        new = state.triggers["UPDATE"].before(old, relation.updated(old, values, dml.assigned))
+        if new is None:
+            return
+        if relation.accepts(new, x):
+            new = await relation.complete(new, x, "UPDATE")
+            await state.update(old, new, x)
+        else:
+            state, new = await self._move(state, old, new)
+        if new is not None:
+            self._finish_row("UPDATE", read, state.relation.to_root(new) + read[dml.width :])
+
+    async def _move(self, source: _RelationState, old: Row, new: Row) -> tuple[_RelationState, Row | None]:
+        """Delete a row from its partition, and insert its new version into another."""
+        x, relation, root_id = self._x, source.relation, self._dml.target.table.id
+        if self._dml.conflict is not None:
+            raise FeatureNotSupportedError("ON CONFLICT DO UPDATE cannot move a row to another partition")
+        for parent in takewhile(lambda table: table.id != root_id, ancestors_of(x.catalog, relation.table)):
+            if parent.referenced_by:
+                raise FeatureNotSupportedError(
+                    f'a row cannot move out of a partition of "{parent.name}", which a foreign key refers to'
+                )
+        if not await source.delete(old, x):
+            return source, None
+        state, row = await self._prepare_insert(relation.to_root(new), "UPDATE")
+        if row is None:
+            self._record_root_change(relation.to_root(old), None)
+        else:
+            await state.insert(row, x)
+        return state, row
+
+    def _record_root_change(self, old: Row, new: Row | None) -> None:
+        table = self._dml.target.table
+        if table.strategy and (table.referenced_by or table.ancestor_is_referenced):
+            (self._root_deletes if new is None else self._root_updates).old.append(old)
+            if new is not None:
+                self._root_updates.new.append(new[: self._dml.width])
+
+    def _finish_row(self, event: str, old: Row | None, new: Row | None) -> None:
+        """Apply check options, transition tables and RETURNING to a written row, which has the root layout."""
+        x, dml = self._x, self._dml
+        for name, holds in dml.check_options:
+            if new is not None and not holds(new, x.params, x.env):
+                raise sql_error("44000", f'new row violates check option for view "{name}"')
+        if dml.router is not None:
+            self._triggers[event].after(old, new)
+            if old is not None:
+                self._record_root_change(old, new)
+        self._count += 1
+        if dml.returning is not None:
+            self._returned += dml.returning([new or old or ()], x.params, x.env)
+
+    def finish(self) -> tuple[int, Rows]:
+        """Queue the end-of-statement checks and AFTER STATEMENT triggers; return the count and RETURNING's rows."""
+        root_id = 0 if self._dml.router is None else self._dml.target.table.id
+        changes = [self._root_deletes, self._root_updates]
+        for relation, state in self._states.items():
+            if has_after_checks(relation.table):
+                changes += [one._replace(below=root_id) for one in state.changes.values()]
+        assert self._x.changed is not None  # see `Triggers`
+        self._x.changed += [one for one in changes if one.old or one.new]
+        for triggers in reversed(self._triggers.values()):
+            triggers.end()
+        return self._count, self._returned

@@ -1,0 +1,84 @@
+"""The compiled clauses of a DML statement, which its batch and row-at-a-time executions share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.sql.executor.build import Builder
+from txndb.sql.executor.codegen import Codegen, Row, batch_assign, batch_project, row_condition
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.modify.relation import OnConflict, ResultRelation
+from txndb.sql.executor.modify.routing import TupleRouter
+from txndb.sql.plan.physical import (
+    ConstantRows,
+    DeletePlan,
+    InsertPlan,
+    MergeAction,
+    ModifyPlan,
+    Physical,
+    UpdatePlan,
+)
+
+EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
+"""The trigger events, in the order in which their BEFORE STATEMENT triggers fire."""
+
+
+class RowAction:
+    """A WHEN clause of MERGE, or the one unconditional action of an UPDATE or DELETE."""
+
+    def __init__(self, builder: Builder, source: Physical, action: MergeAction, width: int) -> None:
+        self.event = action.event
+        self.applies = row_condition(builder.gen(source), action.conditions) if action.conditions else None
+        if action.event in ("INSERT", "UPDATE"):
+            self.assign = batch_assign(builder.gen(source), action.values, width)
+
+    def new_row(self, row: Row, x: ExecContext) -> Row:
+        """Compute the row that an INSERT or UPDATE action writes for a row of the input."""
+        new: Row = self.assign([row], x.params, x.env)[0]
+        return new
+
+
+class CompiledDml:
+    """The parts of a DML statement. A part that the statement does not need is None or empty."""
+
+    def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
+        params, self.width = builder.param_count, plan.table.next_position
+        self.router = None if plan.inheritance is None else TupleRouter(builder, plan, row_at_a_time)
+        own = plan
+        if self.router is not None:  # the children check the constraints
+            own = InsertPlan(
+                table=self.router.table, source=ConstantRows(layout={}, width=0, exprs=()), layout={}
+            )
+        self.target = ResultRelation(builder, own, row_at_a_time)
+        """The table or view that the statement names."""
+        self.is_merge = isinstance(plan, UpdatePlan) and bool(plan.actions)
+        self.conflict: OnConflict | None = None
+        self.actions: list[RowAction] = []
+        self.assigned: set[int] = set()
+        """The positions of the columns that SET names."""
+        if isinstance(plan, InsertPlan):
+            if plan.conflict is not None:
+                self.conflict = OnConflict(plan.conflict, self.width, params)
+                self.assigned.update(self.conflict.assigned)
+            self.events = ["INSERT", "UPDATE"] if self.assigned else ["INSERT"]
+        else:
+            actions: tuple[MergeAction, ...] = (MergeAction("DELETE"),)
+            if isinstance(plan, UpdatePlan):
+                actions = plan.actions or (MergeAction("UPDATE", (), plan.assignments),)
+            self.actions = [RowAction(builder, plan.input, action, self.width) for action in actions]
+            self.assigned.update(
+                p for action in actions if action.event == "UPDATE" for p, _ in action.values
+            )
+            self.events = [event for event in EVENTS if any(action.event == event for action in actions)]
+        views = () if isinstance(plan, DeletePlan) else plan.views
+        self.check_options = [
+            (name, row_condition(Codegen(plan.layout, params), (test,))) for name, test in views
+        ]
+        layout = plan.layout if isinstance(plan, InsertPlan) else plan.input.layout
+        self.returning = (
+            None if plan.returning is None else batch_project(Codegen(layout, params), plan.returning)
+        )
+
+    def locate(self, row: Row) -> tuple[ResultRelation, Row]:
+        """Return the relation that a row of the input was read from, and the row as it is stored there."""
+        return (self.target, row[: self.width]) if self.router is None else self.router.locate(row)

@@ -1,1 +1,0 @@
-"""Data changes of a table with partitions or children."""
