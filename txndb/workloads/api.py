@@ -1,20 +1,20 @@
-"""What a workload needs of a client, and what a run needs of a workload: the seam between traffic and clusters.
+"""The interfaces between workloads, their clients, and the runs that drive them.
 
-A workload is SQL and a claim about the history it leaves. It knows this module, the history and its checker, so that
-the same traffic runs against a simulated cluster and against real processes over the wire. Who drives it brings the
-clients: `txndb.sim.clients` in virtual time.
+A workload is SQL plus an invariant of the history that it produces. It depends only on this module, the history and its
+checker, so the same traffic runs against a simulated cluster and against real processes over the wire. The driver
+supplies the clients, such as `txndb.sim.clients` in virtual time.
 
-Rules that a workload keeps:
-1. Values travel as parameters (`$1`), never inside the statement's text; what is not a value (a table's name) may.
-2. Chance comes from the client's `rng`, or from the `Random` the workload was made with; time from the event loop only.
-3. Every value it writes is unique, so that a read tells whose write it saw.
+Rules for a workload:
+1. Values are passed as parameters (`$1`), never in the statement's text. Identifiers, such as table names, may be.
+2. Randomness comes from the client's `rng` or the workload's `Random`. Time comes only from the event loop.
+3. Every value it writes is unique, so that a read identifies the write it saw.
 4. A key is retired after a bounded number of operations, so that checking stays fast although unknown outcomes stay
    open for ever.
 5. Results and arguments are plain JSON values (lists, strings, integers, None), so that a history can be written down.
-6. What an operation's `perform` does is one transaction, or its text says what several of them promise; `body` may run
-   several times, and keeps nothing between runs.
+6. An operation's `perform` is one transaction, or its documentation says what several guarantee. `body` may run several
+   times, and retains no state between runs.
 
-Rules that a client keeps (pinned by `tests/sim/test_clients.py`):
+Rules for a client (pinned by `tests/sim/test_clients.py`):
 1. `ok` only after the commit was acknowledged.
 2. `fail` when COMMIT was never sent, when the node answered with an error other than "outcome unknown", or when
    `perform` raised `RefusedError` or `GaveUpError`.
@@ -42,18 +42,18 @@ class ConnectionLostError(Exception):
 
 
 class GaveUpError(Exception):
-    """The transaction was tried as often as is sensible, and none of the attempts committed."""
+    """The transaction reached its retry limit without committing."""
 
 
 class RefusedError(Exception):
-    """The database answered, and the answer was no: the operation had no effect, and is recorded as `fail`.
+    """The database refused the operation, which had no effect and is recorded as `fail`.
 
     Raised by an operation's `perform`, outside of any transaction. The connection stays in use.
     """
 
 
 class QueryResult(Protocol):
-    """What one statement gave."""
+    """The result of one statement."""
 
     @property
     def tag(self) -> str:
@@ -68,7 +68,7 @@ class SqlClient(Protocol):
     """One sequential client: it performs one operation at a time, on a gateway that it may change."""
 
     process: int
-    """The number its operations are recorded under; another after each unknown outcome."""
+    """The process number under which operations are recorded. It changes after each unknown outcome."""
     rng: Random
     operations_ok: int
     """Operations that were answered so far: `ok`, or refused with `RefusedError`."""
@@ -83,60 +83,60 @@ class SqlClient(Protocol):
         """
 
     async def single(self, sql: str, params: tuple[Any, ...] = (), *, writes: bool = False) -> QueryResult:
-        """One statement as a transaction of its own, replayed when it loses; `writes`: it may change something.
+        """Run one statement in its own transaction, with retries. `writes` means that it may change data.
 
         Raises `TxndbError` for the node's errors, `ConnectionLostError`, `GaveUpError`.
         """
 
     async def statement(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
-        """One statement of the open transaction, inside `body` only.
+        """Run one statement of the open transaction. Call this only inside `body`.
 
         Raises `TxndbError` for the node's errors, `ConnectionLostError`.
         """
 
     async def leave(self) -> None:
-        """Hang up, outside of transactions; the next one goes to any gateway, where nothing of this client is known.
+        """Disconnect between transactions. The next one goes to any gateway, which knows nothing of this client.
 
-        What the old gateway's clock has seen travels along with a connection; only without it is real-time order
-        the database's own work.
+        A connection carries its gateway's clock readings along. Only after a disconnect must the database provide
+        real-time order by itself.
         """
 
 
 async def wander(client: SqlClient, share: float) -> None:
-    """With a probability leave the gateway."""
+    """Leave the gateway with probability `share`."""
     if client.rng.random() < share:
         await client.leave()
 
 
 async def meet(client: SqlClient, share: float) -> None:
-    """With a probability wait for the next tenth of a second of the loop's clock, so that several clients begin at one
-    moment: much goes wrong only for as long as a commit takes."""
+    """With probability `share`, wait for the loop clock's next tenth of a second, so that several clients start
+    together. Many bugs show only for the duration of a commit."""
     if client.rng.random() < share:
         now_s = asyncio.get_running_loop().time()
         await asyncio.sleep(_BEAT_S - now_s % _BEAT_S)
 
 
 class Workload(Protocol):
-    """One kind of traffic with its invariant; made from a `Random` that draws its shape."""
+    """One kind of traffic and its invariant. A `Random` chooses its parameters."""
 
     model: str
-    """What `txndb check --model` calls the checker of its histories."""
+    """The name of its checker in `txndb check --model`."""
 
     async def set_up(self, client: SqlClient) -> None:
-        """Make and fill the tables, split over ranges; not recorded."""
+        """Create, fill and split the tables. This is not recorded."""
 
     async def operate(self, client: SqlClient) -> None:
         """Perform one operation, recorded in the history."""
 
     async def read_all(self, client: SqlClient) -> None:
-        """The last operations, when the cluster is whole and at rest: read everything that counts once more."""
+        """Read all relevant data once more at the end, when the cluster is healed and idle."""
 
     def split_statement(self, rng: Random) -> str:
         """A statement that splits a table somewhere."""
 
     def check(self, history: History, *, real_time: bool = True) -> list[str]:
-        """What is wrong with the history; empty if nothing is.
+        """Return the problems found in the history.
 
-        Without `real_time` (a clock was further off than the bound) only what holds of any serial order is asked for:
-        nothing lost, nothing torn, no cycle of dependencies; an operation may be ordered before one that ended first.
+        Without `real_time` (a clock exceeded the error bound), only serializability is checked: no lost or torn writes
+        and no dependency cycles. An operation may then be ordered before one that ended first.
         """

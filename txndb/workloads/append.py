@@ -1,12 +1,13 @@
-"""Append: transactions append unique elements to lists and read lists whole; what Elle reads the most from.
+"""Append: transactions append unique elements to lists and read whole lists. Elle infers the most from this.
 
-An element's place in a list tells the order of all its writers, so every dependency between transactions can be
+An element's position in a list reveals the order of all its writers, so every dependency between transactions can be
 inferred, and any cycle of them found: lost updates, write skew, long forks, reads of aborted or half-committed
-transactions, stale reads. Hunts G0, G1a-c, G-single, G2 (items and, through scans for the next position, predicates).
+transactions, stale reads. It targets G0, G1a-c, G-single, G2 (items and, through scans for the next position,
+predicates).
 
-Three tables, each with lists in a form drawn per seed (`txndb.workloads.cells`): text, rows, rows behind an index.
-Also reads in the past (AS OF SYSTEM TIME): they are serializable with all others, but not in real time; so the history
-is judged twice, without them strictly and with them not.
+There are three tables, each with a list representation chosen per seed (`txndb.workloads.cells`): text, rows, or rows
+behind an index. Historical reads (AS OF SYSTEM TIME) are serializable but not in real-time order, so the history is
+checked twice: for strict serializability without them, and for serializability with them.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _FINAL_KEYS_EACH = 6
 
 
 class Append:
-    """The workload."""
+    """The append workload."""
 
     model = "append"
     write = "append"
@@ -89,7 +90,7 @@ class Append:
         return check_append(ops, level=level)
 
     def _draw(self, rng: Random) -> list[Micro]:
-        """A transaction: reads and writes in equal parts, at times of one key twice."""
+        """Generate a transaction with reads and writes in equal parts, sometimes of the same key twice."""
         micros: list[Micro] = []
         reads_only = rng.random() < 0.2
         for _ in range(1 + rng.randrange(self.length_max)):

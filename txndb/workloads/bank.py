@@ -1,9 +1,9 @@
 """Bank: transfers between accounts that lie in several ranges; the checker is `txndb.checkers.bank`.
 
-Drawn per seed: how many accounts and ranges, how hot the accounts are. Drawn per operation: whether a transfer locks
-when it reads (FOR UPDATE), reads and writes back, or computes in UPDATE … RETURNING; whether all accounts are read by
-one statement, in a read-only block, or in a read-write transaction. In turns a transfer searches without an index, or
-first undoes a change; in a third of the seeds those that lock what they read run under READ COMMITTED.
+Each seed chooses the number of accounts and ranges, and the contention. Each transfer either locks as it reads (FOR
+UPDATE), reads and writes back, or computes in UPDATE … RETURNING. All accounts are read by one statement, in a
+read-only block, or in a read-write transaction. Some transfers search without an index, or first undo a change. In a
+third of the seeds, transfers that lock what they read run under READ COMMITTED.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class Bank:
         style = rng.randrange(3)
         self._transfers += 1
         turn = self._transfers % _TURNS
-        key = "id + 0" if turn in (1, 2) else "id"  # which no index finds
+        key = "id + 0" if turn in (1, 2) else "id"  # "id + 0" cannot use the index
         begin = _READ_COMMITTED if self.weak and style < 2 and turn != 1 else "BEGIN"
 
         async def update(account: int, change: int) -> Row | None:

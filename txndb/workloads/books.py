@@ -1,8 +1,9 @@
-"""Functions, triggers, types and views under traffic: whatever a statement has used is what holds when it commits.
+"""Functions, triggers, types and views under traffic: the definitions that a statement used still hold at its commit.
 
-A schema beside the tables of another workload. Triggers keep the total of its entries, and stamp each with what a
-function says. That function is replaced in one transaction with all stamps; writers reach it only through the trigger,
-and read no row that tells. Meanwhile the types of the entries' columns change, and other objects come and go.
+This schema is added to another workload's tables. Triggers maintain the total of its entries, and stamp each entry with
+a function's result. That function is replaced in one transaction with all stamps. Writers reach it only through the
+trigger, and read no row that reveals the change. Meanwhile the column types change, and other objects are created and
+dropped.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _SET_UP: Final = (
     "CREATE FUNCTION books.stamped() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.stamp := books.stamp(); "
     "NEW.state := enum_last(NEW.state); NEW.copy.n := NEW.n; NEW.span := int4range(-1, NEW.n); RETURN NEW; END $$",
     "CREATE TRIGGER stamped BEFORE INSERT OR UPDATE ON books.entry FOR EACH ROW EXECUTE FUNCTION books.stamped()",
-    # Were a lost transaction caught here, the total would lack an entry.
+    # If this handler caught a lost transaction, the total would miss an entry.
     "CREATE FUNCTION books.totalled() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "
     "UPDATE books.total SET n = n + coalesce(NEW.n, 0) - coalesce(OLD.n, 0); RETURN NULL; "
     "EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN RETURN NULL; END $$",
@@ -77,7 +78,7 @@ _DEFINITIONS: Final = (
 )
 _DEFINING: Final = 0.35
 _EXPECTED: Final = ("23505", "23514")
-"""Two MERGEs of one key at READ COMMITTED, and the amount that the domain bans."""
+"""Expected errors: two MERGEs of one key at READ COMMITTED, and the amount that the domain bans."""
 _WRONG: Final = (
     "SELECT e::text FROM books.entry e, books.total t WHERE (stamp, state, (copy).n, upper(span), e.n <> banned) "
     "IS DISTINCT FROM (books.stamp(), enum_last(state), e.n, e.n, true) "
@@ -87,7 +88,7 @@ _WRONG: Final = (
 
 
 class Books:
-    """The schema and what is done with it, drawn from a stream of its own."""
+    """The schema and its operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -103,7 +104,7 @@ class Books:
             await client.single(sql, writes=True)
 
     async def change(self, client: SqlClient) -> None:
-        """A row, or a definition."""
+        """Change a row or a definition."""
         rng = self.rng
         defines = rng.random() < _DEFINING
         statements = self._drawn(rng.choice(_DEFINITIONS) if defines else [rng.choice(_CHANGES)])
@@ -124,7 +125,7 @@ class Books:
         await client.operation("book", None, statements[0], perform)
 
     async def compare(self, client: SqlClient) -> None:
-        """Look for what the definitions of the moment do not explain."""
+        """Look for data that contradicts the current definitions."""
 
         async def perform() -> None:
             found = await client.transaction(lambda: client.statement(_WRONG), "BEGIN READ ONLY")

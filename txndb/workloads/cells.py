@@ -1,8 +1,8 @@
 """Tables that hold one value, or one list of values, per row number: the storage under the transactional workloads.
 
-Each kind writes and reads in one statement, and each leans on another part of the database:
+Each kind writes and reads in one statement, and each exercises a different part of the database:
 
-| kind | holds | what it leans on |
+| kind | holds | what it exercises |
 |---|---|---|
 | `Plain` | a register | the primary key; INSERT … ON CONFLICT DO UPDATE |
 | `Named` | a register | a secondary index that reads go through; UPDATE, and INSERT where there was no row |
@@ -23,7 +23,7 @@ from typing import Any, Final, Protocol
 from txndb.workloads.api import QueryResult, SqlClient
 
 Execute = Callable[[str, tuple[Any, ...]], Awaitable[QueryResult]]
-"""One statement with parameters, of a transaction or alone."""
+"""Runs one statement with parameters, in a transaction or alone."""
 
 
 class Cells(Protocol):
@@ -35,7 +35,7 @@ class Cells(Protocol):
         """The statements that make the table."""
 
     async def read(self, execute: Execute, row: int, *, lock: bool = False) -> Any:
-        """The cell's value; `lock`: read as a writer does (FOR UPDATE) where the kind can."""
+        """Read a cell. With `lock`, use FOR UPDATE where the kind supports it."""
 
     async def write(self, execute: Execute, row: int, value: int) -> None:
         """Set the register, or append to the list. Each value is written once."""
@@ -77,7 +77,7 @@ class Named:
         name = f"row {row}"
         updated = await execute(f"UPDATE {self.name} SET v = $2 WHERE name = $1", (name, value))
         if updated.tag == "UPDATE 0":
-            # Outside of a transaction somebody may have come between, so this may be an update as well.
+            # Outside a transaction, another client may have inserted the row since, so this is an upsert.
             sql = (
                 f"INSERT INTO {self.name} (k, name, v) VALUES ($1, $2, $3) "
                 "ON CONFLICT (k) DO UPDATE SET v = excluded.v"
@@ -148,7 +148,7 @@ class Rows:
 class Scattered:
     """A list per number; elements are keyed by their value, and a list is read through an index.
 
-    Nothing but isolation keeps two elements from one position, so a lost update is seen and not refused.
+    Only isolation stops two elements from taking one position, so a lost update is visible rather than rejected.
     """
 
     def __init__(self, name: str) -> None:

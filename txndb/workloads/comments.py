@@ -5,7 +5,7 @@ If one comment's insertion ended before another's began, no reader may see the s
 alone allows it (the "causal reverse"); strict serializability does not. CockroachDB was caught with it by Jepsen's
 workload of this name.
 
-Hunts: commit wait and clock bounds (T1, T2, T3), snapshots that one of the ranges does not honour (S1).
+Targets: commit wait and clock bounds (T1, T2, T3), snapshots that one of the ranges does not honour (S1).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _WRITES_PER_KEY: Final = 40
 
 
 class Comments:
-    """The workload; each key is a thread of comments."""
+    """The comments workload. Each key is a thread of comments."""
 
     model = "comments"
 
@@ -58,7 +58,7 @@ class Comments:
 
     def check(self, history: History, *, real_time: bool = True) -> list[str]:
         problems: list[str] = []
-        if real_time:  # the anomaly is one of real time
+        if real_time:  # this is a real-time anomaly
             for key, ops in by_key(history).items():
                 problems += findings(comments.check(ops), f"of key {key}")
         return problems

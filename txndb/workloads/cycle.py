@@ -1,8 +1,8 @@
 """Cycle: every key holds its successor, all keys form one ring, every transaction swaps two neighbours.
 
-FoundationDB's workload of this name (the cheapest test of isolation there is). With r -> r2 -> r3 -> r4, one
-transaction makes it r -> r3 -> r2 -> r4. The checker is `txndb.checkers.cycle`; besides, a ring swapped by
-transactions that were not serializable falls apart for good, so nothing is forgotten.
+This is FoundationDB's workload of the same name, a very cheap test of isolation. Given r -> r2 -> r3 -> r4, one
+transaction makes it r -> r3 -> r2 -> r4. The checker is `txndb.checkers.cycle`. Non-serializable swaps break the ring
+permanently, so no anomaly goes unnoticed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from txndb.workloads.api import SqlClient
 
 
 class Cycle:
-    """The workload."""
+    """The cycle workload."""
 
     model = "cycle"
 

@@ -1,15 +1,15 @@
-"""DDL under traffic: tables change their shape while others read and write them, and nothing is ever seen half.
+"""DDL under traffic: tables are altered while clients read and write them, and no partial change is ever visible.
 
 One table, `items`, has rows (k, v, g) and one more column whose name and default change: `x<n>` is n in every row. Row
 -1 is always there; its value is the epoch, which TRUNCATE, in one transaction with the new row -1, replaces, and which
-every other row carries as `g`. `side` is dropped and made anew with two rows of one number. The rows of `forms`
-(`txndb.workloads.forms`) change to equal values of another form, under indexes. One client does DDL all the time,
-the others read and write, through whatever indexes there are, and at times change the schema as well.
+every other row carries as `g`. `side` is dropped and recreated with two rows that hold the same number. The rows of
+`forms` (`txndb.workloads.forms`) change to equal values of another form, under indexes. One client does DDL all the
+time, the others read and write, through whatever indexes there are, and at times change the schema as well.
 
-The checker is `txndb.checkers.schema`. Besides, an error that only a wrong catalog explains is a finding of its
-own: an unknown table or column, a unique violation (values are unique), a unique index that was made over duplicates.
-Beside all that there are foreign keys (`txndb.workloads.kin`), indexes built concurrently (`tags`), partitions
-(`shelves`), and functions, triggers, types and views (`books`).
+The checker is `txndb.checkers.schema`. An error that only a wrong catalog explains is also a finding: an unknown table
+or column, a unique violation (values are unique), or a unique index created over duplicates. The workload also covers
+foreign keys (`txndb.workloads.kin`), concurrent index builds (`tags`), partitions (`shelves`), and functions, triggers,
+types and views (`books`).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ _INDEX_STATEMENTS: Final = (
 
 
 class Ddl:
-    """The workload."""
+    """The DDL workload."""
 
     model = "schema"
 
@@ -138,7 +138,8 @@ class Ddl:
         return self._values
 
     def _dawdling(self, client: SqlClient) -> Callable[[], Awaitable[None]]:
-        """At times a transaction binds the catalog, then idles until leases have ended; at its first attempt only."""
+        """Return a step that sometimes binds the catalog and then idles until leases expire, in the first attempt
+        only."""
         idle = [client.rng.random() * DAWDLE_S] if client.rng.random() < 0.1 else []
 
         async def dawdle() -> None:
@@ -151,7 +152,7 @@ class Ddl:
     # --- reading and writing
 
     async def _look(self, client: SqlClient, style: int) -> None:
-        """Everything at one moment: alone, in a read-only block, under locks."""
+        """Read everything at one instant: in one statement, in a read-only block, or under locks."""
 
         dawdle = self._dawdling(client)
 
@@ -181,7 +182,7 @@ class Ddl:
 
         async def put() -> int:
             await dawdle()
-            if draw > 0.95:  # what is undone up to a savepoint leaves nothing
+            if draw > 0.95:  # a rollback to a savepoint must leave no trace
                 await client.statement("SAVEPOINT before")
                 await client.statement("TRUNCATE items")
                 await client.statement("CREATE INDEX IF NOT EXISTS items_g ON items (g, v)")
@@ -246,7 +247,7 @@ class Ddl:
             self._problems.append("a unique index was made over duplicates")
 
     async def _column(self, client: SqlClient) -> None:
-        """Another column x, with another default, in the place of the one there is."""
+        """Replace the column x with one that has another name and default."""
         value = self._value()
         at_once = client.rng.random() < 0.5
         dawdle = self._dawdling(client)
@@ -294,7 +295,7 @@ class Ddl:
         await client.operation("side", None, number, lambda: client.transaction(remake))
 
     async def _undo(self, client: SqlClient) -> None:
-        """DDL and DML of all sorts, rolled back: nobody ever sees any of it."""
+        """Run assorted DDL and DML and roll back. No client may ever see any of it."""
 
         async def perform() -> None:
             await client.single("BEGIN")

@@ -1,7 +1,7 @@
 """Equal values of several forms under indexes: 1.0 = 1.000 and 0 = -0, yet each is read back as it was written.
 
-A table beside those of another workload, whose rows only ever change their form. What an index tells of them is what
-the table tells, to the letter.
+This table is added to another workload's tables. Its values only ever change their representation. An index must return
+exactly the same text as the table.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _BY_FLOAT: Final = "SELECT k, f::text FROM forms WHERE f = 0 ORDER BY k"
 
 
 class Forms:
-    """The table and what is done with it, drawn from a stream of its own."""
+    """The table and its operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -40,7 +40,7 @@ class Forms:
         await client.single(f"INSERT INTO forms VALUES {rows}", writes=True)
 
     async def change(self, client: SqlClient) -> None:
-        """Another form for the values of a row."""
+        """Change the representation of a row's values."""
         rng = self.rng
         sql, values = rng.choice(_CHANGES), (rng.randrange(_ROWS), rng.choice(_NUMBERS), rng.choice(_FLOATS))
 

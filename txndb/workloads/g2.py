@@ -1,4 +1,4 @@
-"""G2: two transactions look whether a row is there, find none, and insert it – each where the other has looked.
+"""G2: two transactions check for a row, find none, and each insert one where the other has looked.
 
 For every key two clients run the same transaction: select from two tables all rows of the key with a predicate; if
 there are none, insert one, the first client into table a, the second into table b. Serializably at most one of
@@ -6,7 +6,7 @@ them succeeds. Both succeeding is an anti-dependency cycle over a *predicate* (A
 the other changed, so only locks on spans – of the primary key, of an index, of a whole table – can forbid it.
 
 How the predicate is evaluated is drawn per seed: by the primary key's prefix, through an index on a column that is
-no key, or by a scan of the whole table. Hunts: phantoms (K2), spans not validated at the commit timestamp (M4).
+not a key, or by a scan of the whole table. Targets: phantoms (K2), spans not validated at the commit timestamp (M4).
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class G2:
         await self._insert(client, *self._halves.pop(client.rng.randrange(len(self._halves))))
 
     async def read_all(self, client: SqlClient) -> None:
-        """Asks the tables themselves: no key may have rows in both."""
+        """Check in the tables themselves that no key has rows in both."""
         parts = [f"SELECT k FROM {table}" for table in _TABLES]
 
         async def perform() -> list[int]:
@@ -86,7 +86,7 @@ class G2:
         order = client.rng.sample(_TABLES, 2)
         lock = (
             " FOR UPDATE" if key % 2 else ""
-        )  # such a search passes older writers, and looks again at its commit
+        )  # such a scan skips older writers, and is validated at the commit
 
         async def insert_if_none() -> bool:
             for table in order:

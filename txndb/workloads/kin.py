@@ -1,7 +1,7 @@
 """Foreign keys under traffic and under DDL: no child is ever seen without its parent.
 
-Two tables beside those of another workload. Parents come and go, children are inserted for random parents, and the
-constraint is recreated at times, in one transaction, with another action.
+These two tables are added to another workload's tables. Parents are inserted and deleted, children are inserted for
+random parents, and the constraint is sometimes recreated in one transaction with another action.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _PAUSE_S: Final = 0.2
 
 
 class Kin:
-    """The tables and what is done with them, drawn from a stream of their own."""
+    """The tables and their operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -44,7 +44,7 @@ class Kin:
         await client.single("CREATE INDEX children_p ON children (p)")
 
     async def change(self, client: SqlClient) -> None:
-        """Somebody comes, goes or is adopted, or the rules change."""
+        """Insert a row, delete a parent, reparent a child, or recreate the constraint."""
         if self.rng.random() < _MADE_ANEW:
             await self._make_anew(client)
             return
@@ -55,7 +55,7 @@ class Kin:
 
         async def slowly() -> None:
             await client.statement(sql, values)
-            await asyncio.sleep(pause_s)  # while which others want the other end
+            await asyncio.sleep(pause_s)  # meanwhile other clients contend for the other table
 
         async def perform() -> None:
             try:

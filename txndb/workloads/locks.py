@@ -93,7 +93,7 @@ class Locks:
             return number
 
         async def increment_if_held() -> int:
-            """The client may have reconnected since it took the lock. Asking for it again tells."""
+            """Reacquire the lock before incrementing, because the client may have reconnected and lost it."""
             return await _increment(client, key) if await _take(client, _SESSION[1].format(k=key)) else 0
 
         await client.operation("generate", key, None, perform)
@@ -140,7 +140,7 @@ async def _increment(client: SqlClient, key: int) -> int:
 
 
 async def _unlock(client: SqlClient) -> None:
-    """Release the session's locks, by asking or by hanging up."""
+    """Release the session's locks, by a function call or by disconnecting."""
     with suppress(TxndbError, ConnectionLostError, GaveUpError):
         if client.rng.random() < 0.7:
             await client.single("SELECT pg_advisory_unlock_all()")

@@ -1,9 +1,8 @@
 """Long-fork: keys are written once each, and readers of a group of keys must agree in which order that happened.
 
-Parallel snapshot isolation allows two readers to see two writes in opposite orders; a serializable database never
-does. The keys of a group lie in several tables, so in other ranges under other leaseholders: what it hunts is a
-snapshot that is not of one moment – a read timestamp not honoured at one of the ranges, a commit that shows at one
-before the other (T3, S1, M3).
+Parallel snapshot isolation allows two readers to see two writes in opposite orders; a serializable database never does.
+The keys of a group lie in several tables, so in other ranges under other leaseholders: it targets an inconsistent
+snapshot – a read timestamp not honoured at one of the ranges, a commit that shows at one before the other (T3, S1, M3).
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ from txndb.workloads.verdicts import findings
 _FINAL_GROUPS_MAX: Final = 150
 _TABLES: Final = 3
 _RECENT: Final = 2
-"""Groups that readers look at: those written last."""
+"""How many of the latest groups readers look at."""
 _BURST_MAX: Final = 4
-"""Reads at once: a fork shows for as long as a commit takes."""
+"""The most reads in a burst. A fork is visible only for the duration of a commit."""
 
 
 class LongFork:
@@ -78,7 +77,7 @@ class LongFork:
         in_block, ballast = rng.random() < 0.7, rng.randrange(1000)
 
         async def perform() -> list[Micro]:
-            if in_block:  # with a row elsewhere, so that two ranges take part and the commit takes longer
+            if in_block:  # also write elsewhere, so that the commit spans two ranges and takes longer
                 sql = (
                     "INSERT INTO ballast (k, v) VALUES ($1, $2) ON CONFLICT (k) DO UPDATE SET v = excluded.v"
                 )

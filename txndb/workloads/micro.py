@@ -1,10 +1,10 @@
 """Transactions of micro-operations: what append, rw, multi-register and long-fork have in common.
 
-A transaction's value is a list of `[f, key, value]`, with f "r" or a write ("w", "append"), as Elle and Jepsen
-have it; a read's value is None when it is invoked and what was seen when it is ok. How it runs is drawn: alone as
-one statement, in a read-only block, in a read-write block, some reads FOR UPDATE, some writes tried first under a
-savepoint and undone, the reads that it begins with under a savepoint that is left before the first write (they count
-all the same: rule K7). What was undone is remembered, and nobody may ever see it.
+A transaction's value is a list of `[f, key, value]`, where f is "r" or a write ("w", "append"), as in Elle and Jepsen.
+A read's value is None at invocation and the observed value on completion. A transaction randomly runs as one statement,
+in a read-only block or in a read-write block. Some reads use FOR UPDATE, and some writes are first tried under a
+savepoint and undone. Leading reads may run under a savepoint that is rolled back before the first write; they still
+count (rule K7). Undone values are recorded, and no client may ever see them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from txndb.workloads.cells import Cells, Execute, Named
 
 T = TypeVar("T")
 Micro = list[Any]
-"""[f, key, value]"""
+"""A micro-operation: [f, key, value]."""
 _UNDEFINED_TABLE: Final = "42P01"
 _BEFORE_THE_DATABASE: Final = "22023"
 PAST: Final = "BEGIN AS OF SYSTEM TIME '-{}ms'"
@@ -60,7 +60,7 @@ class Performer:
         self._bogus = 0
 
     async def micro(self, execute: Execute, micro: Micro, *, lock: bool) -> Micro:
-        """Perform one; returns it with what was read."""
+        """Perform one micro-operation, and return it with the value read."""
         f, key, value = micro
         cells, row = self.tables[key % len(self.tables)], key // len(self.tables)
         if f == "r":
@@ -69,7 +69,7 @@ class Performer:
         return micro
 
     async def alone(self, client: SqlClient, micro: Micro) -> list[Micro]:
-        """One micro-operation that is a transaction of its own."""
+        """Run one micro-operation as its own transaction."""
         reads = micro[0] == "r"
         if not reads and isinstance(self.tables[micro[1] % len(self.tables)], Named):
             return await self.together(client, [micro])  # a write of this kind takes two statements
@@ -80,7 +80,7 @@ class Performer:
         return [await self.micro(execute, micro, lock=False)]
 
     async def together(self, client: SqlClient, micros: Sequence[Micro], begin: str = "BEGIN") -> list[Micro]:
-        """Several in one transaction; in a read-write one some reads lock and some writes are tried before."""
+        """Run micro-operations in one transaction. If it writes, some reads lock and some writes are first undone."""
         rng, writes = client.rng, begin == "BEGIN"
         lock_p, undo_p = (rng.choice((0.0, 0.3)), rng.choice((0.0, 0.0, 0.3))) if writes else (0.0, 0.0)
         locks = [rng.random() < lock_p for _ in micros]
@@ -120,7 +120,7 @@ class Performer:
         await client.statement("ROLLBACK TO SAVEPOINT before")
 
     def found(self, history: History) -> list[str]:
-        """Findings that need no model: reads of what was undone."""
+        """Return the findings that need no model: reads of values that were rolled back."""
         problems: list[str] = []
         for op in history.ops:
             if op.type == "ok" and isinstance(op.value, list):
@@ -139,12 +139,12 @@ def reads_of(micros: Iterable[Micro]) -> list[Micro]:
 
 
 def present(history: History, f: str) -> list[Op]:
-    """The history without reads of the past, which are of another real-time order: what is not `f` is left out."""
+    """Return only the operations named `f`. This omits historical reads, which are not in real-time order."""
     return [op for op in history.ops if op.f == f]
 
 
 def timeless(history: History, f: str, past: str) -> list[Op]:
-    """The history with reads of the past as if they were reads of now: for checks that ask nothing of real time."""
+    """Return the history with historical reads treated as current ones, for checks that ignore real time."""
     return [
         Op(op.index, op.process, op.type, f, op.value, op.key, op.time_us)
         for op in history.ops

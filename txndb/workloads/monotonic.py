@@ -6,7 +6,7 @@ phantom that the scan's lock missed, a lost update), and one that began after an
 stale read under lock). A read sees all numbers up to some largest, without gaps, and none that is older than what
 was known.
 
-Hunts: phantoms (K2), reads of a leaseholder that is none (L2, L4), read locks not validated at the end (M4).
+Targets: phantoms (K2), reads of a stale leaseholder (L2, L4), read locks not validated at the end (M4).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _ADDS_PER_KEY: Final = 80
 
 
 class Monotonic:
-    """The workload; each key counts by itself."""
+    """The workload; each key has its own counter."""
 
     model = "monotonic"
 

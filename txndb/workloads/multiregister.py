@@ -1,11 +1,11 @@
 """Multi-register: transactions read or write several registers at once; each group of registers is linearizable as
 one.
 
-The registers of a group lie in tables of three kinds and so in several ranges. What Elle infers from dependencies
-is here searched for directly: is there one order of the transactions, in real time, that explains every read? It
-hunts torn commits (a reader that sees one range's half), stale reads at one of two leaseholders, and lost updates.
+The registers of a group lie in tables of three kinds and so in several ranges. What Elle infers from dependencies is
+here searched for directly: is there one order of the transactions, in real time, that explains every read? It targets
+torn commits (a reader that sees one range's half), stale reads at one of two leaseholders, and lost updates.
 
-Groups are retired after a number of transactions, for the search grows with what overlaps.
+Groups are retired after a number of transactions, because the search grows with the overlap.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 `UPDATE … SET holder = me WHERE k = $1 AND holder IS NULL`, or INSERT … ON CONFLICT DO NOTHING, acquires; the reverse
 releases. Each lock must be linearizable: acquired when free, released when held. It is the smallest thing that breaks
-when two nodes believe to lead one range (L2, L3, L4), when a commit is applied twice or lost (C2, C3), or when two
-updates of one row, or two insertions of one key, overlap (K1, K2).
+when two nodes both believe that they lead a range (L2, L3, L4), when a commit is applied twice or lost (C2, C3), or
+when two updates of one row, or two insertions of one key, overlap (K1, K2).
 
 Holding spans several transactions of one client. A release that finds another holder is a finding of its own. Locks are
 retired after some operations, since an acquisition with an unknown outcome may hold one for ever.
@@ -21,7 +21,7 @@ from txndb.workloads.sets import by_key
 from txndb.workloads.verdicts import findings
 
 _TABLES: Final = 2
-"""In table 0 a lock is a row whose holder is set, in table 1 a row that is there."""
+"""In table 0 a lock is a row whose holder is set, in table 1 a row that exists."""
 _OPERATIONS_PER_KEY: Final = 60
 _LOCKS_MAX: Final = 400
 

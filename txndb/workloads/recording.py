@@ -1,9 +1,9 @@
 """A sequential client, independent of its environment. It retries transactions and records their results.
 
-Who derives from it says how a connection is opened and what time it is: `txndb.sim.clients` in the simulator,
-`txndb.testing.jepsen.client` over the wire. What the history says is the same for both.
+A subclass defines how to connect and how to read the time: `txndb.sim.clients` in the simulator, and
+`txndb.testing.jepsen.client` over the wire. Both record the same kind of history.
 
-What the history says follows from what a client can know (invariants):
+The recorded outcome follows from what a client can know (invariants):
 1. `ok` only after the commit was acknowledged.
 2. `fail` when the transaction's COMMIT was never sent, the node answered with an error other than "outcome unknown", or
    the operation itself found that there was nothing to do (`RefusedError`).
@@ -31,7 +31,7 @@ class OpenConnection(Protocol):
 
     @property
     def broken(self) -> bool:
-        """Whether it is of no more use."""
+        """Whether the connection is unusable."""
 
     @property
     def in_transaction(self) -> bool:
@@ -41,7 +41,7 @@ class OpenConnection(Protocol):
         """Run one statement; raises the node's `TxndbError`, or `ConnectionLostError`."""
 
     def close(self) -> None:
-        """Hang up."""
+        """Disconnect."""
 
 
 class RecordingClient(ABC):
@@ -57,8 +57,8 @@ class RecordingClient(ABC):
         clients: int,
         locking: bool = False,
     ) -> None:
-        """`clients`: how many there are, hence by how much a retired process number grows. `locking`: read under locks
-        only, which no clock can make wrong."""
+        """`clients` is the number of clients, which is added to a retired process number. With `locking`, all reads
+        take locks, so that no clock error can affect them."""
         self.process = number
         self.rng = rng
         self.operations_ok = 0
@@ -78,7 +78,7 @@ class RecordingClient(ABC):
         """The time that the history shows."""
 
     def _on_unknown(self, error: OutcomeUnknownError) -> None:
-        """The gateway answered that it does not know whether the transaction committed."""
+        """Record that the gateway does not know whether the transaction committed."""
         self._count("outcome_unknown")
 
     async def operation(self, f: str, key: Any, value: Any, perform: Callable[[], Awaitable[Any]]) -> bool:
@@ -151,7 +151,7 @@ class RecordingClient(ABC):
         return await self._connection.execute(sql, params)
 
     async def leave(self) -> None:
-        """Hang up; the next transaction goes to any gateway."""
+        """Disconnect; the next transaction goes to any gateway."""
         self._drop()
 
     def close(self) -> None:
@@ -176,7 +176,7 @@ class RecordingClient(ABC):
 
 
 def _told(error: Exception) -> str:
-    """What the history says of an operation that was not ok."""
+    """Return the error text to record for an operation that was not ok."""
     if isinstance(error, TxndbError):
         return f"{error.code}: {error} {error.detail}".rstrip()
     return f"{type(error).__name__}: {error}"

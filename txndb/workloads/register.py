@@ -17,21 +17,21 @@ from txndb.checkers.register import check_registers
 from txndb.workloads.api import SqlClient, meet, wander
 
 Key = tuple[int, int]
-"""(table, row)"""
+"""A register's key: (table, row)."""
 _TABLES: Final = 3
 _KEYS_LIVE: Final = 6
 _OPERATIONS_PER_KEY: Final = 120
 
 
 class Register:
-    """The workload."""
+    """The register workload."""
 
     model = "register"
 
     def __init__(self, rng: Random) -> None:
         self.splits = rng.randrange(4)
         self.onlookers = rng.random() < 0.5
-        """Whether some clients only read: where a gateway is cut off, a write would keep its client for long."""
+        """Whether some clients only read. On a partitioned gateway, a write would block its client for a long time."""
         self._values = 0
         self._invoked = 0
         self._last: dict[Key, int] = {}
@@ -55,9 +55,7 @@ class Register:
         generation = self._invoked // (_OPERATIONS_PER_KEY * _KEYS_LIVE)
         key = (rng.randrange(_TABLES), generation * _KEYS_LIVE + rng.randrange(_KEYS_LIVE))
         draw = rng.random()
-        if (
-            contended
-        ):  # those who met want one register, and most of them to be the one that replaces its value
+        if contended:  # synchronized clients contend for one register, and most try to replace its value
             key = (generation % _TABLES, generation * _KEYS_LIVE)
             draw = 0.5 + draw / 2
         if draw < 0.4 or (self.onlookers and client.process % 3 == 0):
@@ -100,7 +98,7 @@ class Register:
         await client.operation("read", key, None, perform)
 
     async def _find(self, client: SqlClient, key: Key) -> None:
-        """Whether this row holds a value written not long ago, asked of the index on values."""
+        """Check through the index on values whether this row holds a recently written value."""
         value = self._last.get(key, 1)
 
         async def perform() -> bool:
@@ -125,7 +123,7 @@ class Register:
         await client.operation("write", key, value, perform)
 
     async def _cas(self, client: SqlClient, key: Key) -> None:
-        """Several at a time expect one value: it counts as replaced when one of them was told so."""
+        """Compare and set. Concurrent clients expect the same value until one of them learns that it succeeded."""
         table, row = key
         old = self._last.get(key, 0)
         self._values += 1
@@ -157,7 +155,7 @@ class Register:
 
 
 def check_unordered(calls: Sequence[Call]) -> list[str]:
-    """What no serial order explains, whatever real time says: a value from nowhere, two compare-and-sets of one value.
+    """Return anomalies that no serial order explains: a value never written, or two compare-and-sets of one value.
 
     Every value is written once, so at most one compare-and-set finds it.
     """

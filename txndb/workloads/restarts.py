@@ -1,7 +1,7 @@
-"""One sequence is drawn from at every node, while setval() and RESTART move it to values that it has never had.
+"""All nodes draw from one sequence, while setval() and RESTART move it to values that it has never had.
 
-Each move begins an *epoch* of a million values. No value is given twice. A draw that begins after a move was
-acknowledged is not of an epoch that was over by then, which would show that a node kept its block.
+Each move begins an *epoch* of a million values. No value may be returned twice. A draw that begins after a move was
+acknowledged must not come from an epoch that had ended by then, which would mean that a node still used its old block.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Restarts:
             self._moves_due += self.moves
 
     async def read_all(self, client: SqlClient) -> None:
-        """Reads the numbers that two rows have. There must be none."""
+        """Read the numbers that occur in two rows. There must be none."""
 
         async def perform() -> list[int]:
             rows = (await client.single("SELECT id FROM draws GROUP BY id HAVING count(*) > 1")).rows

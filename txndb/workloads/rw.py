@@ -1,10 +1,10 @@
 """Rw: transactions read and overwrite registers with unique values; judged by Elle's inference for registers.
 
 An overwritten value says less about order than a list does, but this is what applications do: INSERT … ON CONFLICT,
-UPDATE through an index, unique values whose index entries move. Hunts the same anomalies as append, and above all lost
-updates and write skew on rows reached through secondary and unique indexes.
+UPDATE through an index, unique values whose index entries move. It targets the same anomalies as append, and above all
+lost updates and write skew on rows reached through secondary and unique indexes.
 
-Most transactions read a key before they write it, for only then does a value tell its predecessor.
+Most transactions read a key before they write it, because only then is a value's predecessor known.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from txndb.workloads.micro import Micro
 
 
 class Rw(Append):
-    """The workload; but for what it writes it is `Append`."""
+    """The rw workload. It differs from `Append` only in what it writes."""
 
     model = "rw"
     write = "w"
@@ -33,11 +33,11 @@ class Rw(Append):
 
     @staticmethod
     def judge(ops: list[Op], level: str) -> Verdict:
-        """The checker's verdict; where real time holds, each key is taken to move forward in it."""
+        """Return the checker's verdict. Where real time holds, each key is assumed to be linearizable."""
         return check_rw(ops, level=level, linearizable_keys=level == levels.STRICT)
 
     def _draw(self, rng: Random) -> list[Micro]:
-        """As before, with a read in front of most writes."""
+        """Generate a transaction as `Append` does, with a read before most writes."""
         micros: list[Micro] = []
         for micro in super()._draw(rng):
             known = any(before[1] == micro[1] for before in micros)

@@ -3,7 +3,7 @@
 A writer inserts the subkeys 0, 1, 2 … of a key, each in a transaction of its own and each into another table. A reader
 asks for them in reverse, each in a transaction of its own: a reader that sees a later subkey must see all earlier ones.
 
-Hunts: commits visible at one range before what was acknowledged earlier is visible at another – commit wait left out
+Targets: commits visible at one range before what was acknowledged earlier is visible at another – commit wait left out
 (T3), timestamps above a node's own clock (T2), a new leaseholder that reads below what was committed (L1).
 """
 
@@ -60,7 +60,7 @@ class Sequential:
 
     def check(self, history: History, *, real_time: bool = True) -> list[str]:
         if not real_time:
-            return []  # transactions of their own have no order but that of real time
+            return []  # separate transactions are ordered only by real time
         return findings(sequential.check(history.ops))
 
     @staticmethod

@@ -6,7 +6,7 @@ acknowledged, may never be missing later (stale reads, lost writes, phantoms tha
 through the primary key, through a secondary index, or count on both; additions are single statements, ON CONFLICT DO
 NOTHING, several rows at once, or rows put in behind a savepoint that undid others.
 
-Hunts: acknowledged writes lost to crashes and changes of leader (C1, C3, L1, T4), splits that forget rows (R1, R3),
+Targets: acknowledged writes lost to crashes and changes of leader (C1, C3, L1, T4), splits that forget rows (R1, R3),
 index entries that differ from rows.
 """
 
@@ -143,7 +143,7 @@ class SetFull(SetWorkload):
 
 
 def final_reads(ops: list[Op], writes: str) -> list[Op]:
-    """Without the reads that were invoked before the last write ended: what is left tells what is there in the end."""
+    """Drop the reads that were invoked before the last write ended. The remaining reads show the final state."""
     last = max((i for i, op in enumerate(ops) if op.f == writes), default=-1)
     early = {op.process for op in ops[: last + 1] if op.f != writes and op.type == "invoke"}
     kept = []

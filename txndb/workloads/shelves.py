@@ -1,7 +1,7 @@
-"""Partitions that come and go under traffic: no row is lost, doubled, or kept where a search by its key does not look.
+"""Partition DDL under traffic: no row is lost, duplicated, or stored in a partition that a search by key skips.
 
-A table beside those of another workload. Its rows move between partitions, at both isolation levels, while one
-partition is carved out of the default one and given back.
+This table is added to another workload's tables. Its rows move between partitions, at both isolation levels, while one
+partition is split off the default partition and merged back.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from txndb.workloads.api import SqlClient
 _ITEMS: Final = 4
 _PLACES: Final = 9
 _EXPECTED: Final = ("42P01", "42P07")
-"""The middle partition is not there, or is already."""
+"""Expected errors: the middle partition does not exist, or already exists."""
 _SET_UP: Final = (
     "CREATE TABLE shelves (item INT, place INT, PRIMARY KEY (place, item)) PARTITION BY RANGE (place)",
     "CREATE TABLE shelves_low PARTITION OF shelves FOR VALUES FROM (0) TO (3)",
@@ -36,7 +36,7 @@ _GIVE_BACK: Final = (
 
 
 class Shelves:
-    """The table and what is done with it, drawn from a stream of its own."""
+    """The table and its operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -47,7 +47,7 @@ class Shelves:
             await client.single(sql, writes=True)
 
     async def change(self, client: SqlClient) -> None:
-        """A row moves, or a partition comes or goes."""
+        """Move a row, or attach or detach a partition."""
         rng = self.rng
         steps = rng.choice((_MOVE, _MOVE, _MOVE, _CARVE, _GIVE_BACK))
         drawn = {"item": rng.randrange(_ITEMS), "place": rng.randrange(_PLACES)}
@@ -68,7 +68,7 @@ class Shelves:
         await client.operation("shelve", None, steps[0].format(**drawn), perform)
 
     async def compare(self, client: SqlClient) -> None:
-        """Look for each place in its own partition."""
+        """Search for each partition key value in its own partition."""
         sql = f"SELECT item FROM generate_series(0, {_PLACES}) i, LATERAL (SELECT * FROM shelves WHERE place = i) s"
 
         async def read() -> list[Any]:

@@ -1,7 +1,7 @@
-"""Indexes that are built concurrently, under traffic: what one of them finds is what a scan finds.
+"""Concurrent index builds under traffic: an index must find the same rows as a scan.
 
-A table beside those of another workload. Its rows come, change, move and go, at both isolation levels, while an
-inverted index and a unique one over an expression are built, cut short by faults, taken up again and dropped.
+This table is added to another workload's tables. Its rows are inserted, updated, moved and deleted at both isolation
+levels. Meanwhile an inverted index and a unique expression index are built, interrupted by faults, resumed and dropped.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from txndb.workloads.api import SqlClient
 _KEYS: Final = 8
 _TAGS: Final = 3
 _EXPECTED: Final = ("23505", "55000")
-"""Duplicates, and an index that was dropped while it was built."""
+"""Expected errors: duplicates, and an index that was dropped during its build."""
 _CHANGES: Final = (
     "INSERT INTO tags VALUES ({k}, {n}, ARRAY[{tag}])",
     "UPDATE tags SET n = {n}, a = ARRAY[{tag}, 1] WHERE k = {k}",
@@ -32,11 +32,11 @@ _LOOKS: Final = (
     ("a @> '{1}'", "1 = ANY (a)"),
     ("abs(n) BETWEEN 0 AND 99", "true"),
 )
-"""Conditions that an index answers, each with one of the same meaning that none does."""
+"""Pairs of equivalent conditions, of which only the first can use an index."""
 
 
 class Tags:
-    """The table and what is done with it, drawn from a stream of its own."""
+    """The table and its operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -49,7 +49,7 @@ class Tags:
         )
 
     async def change(self, client: SqlClient) -> None:
-        """A row, or an index."""
+        """Change a row or an index."""
         rng = self.rng
         defines = rng.random() < _DEFINING
         sql = rng.choice(_DEFINITIONS if defines else _CHANGES)

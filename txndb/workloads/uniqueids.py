@@ -1,8 +1,8 @@
 """Unique ids: the database hands out each number once, to any client at any node.
 
-SERIAL and IDENTITY columns, which are not declared unique so that nothing but the sequence keeps them apart, and
-`nextval` itself. Blocks of numbers are handed to nodes; a node that crashes loses its block, and may not hand out
-another's. Hunts: an advance of a sequence that was lost or applied twice (C1, C2, K1), a block used after a restart.
+It uses SERIAL and IDENTITY columns, which have no unique constraint so that only the sequence keeps them distinct, and
+`nextval` itself. Nodes receive blocks of numbers. A node that crashes loses its block, and must not use another node's.
+Targets: a lost or repeated sequence advance (C1, C2, K1), and a block used after a restart.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class UniqueIds:
         insert = f"INSERT INTO ids{table} (note) VALUES ($1) RETURNING id"
 
         async def inserted_many() -> int:
-            """So many that the node's block of numbers is soon used up."""
+            """Insert enough rows to use up the node's block of numbers quickly."""
             values = ", ".join(f"(${i + 1})" for i in range(_ROWS))
             notes = tuple(range(note * _ROWS, (note + 1) * _ROWS))
             sql = f"INSERT INTO ids{table} (note) VALUES {values} RETURNING id"
@@ -71,7 +71,7 @@ class UniqueIds:
         await client.operation("generate", table, None, perform)
 
     async def read_all(self, client: SqlClient) -> None:
-        """All numbers in the rows, which differ too."""
+        """Check that the numbers stored in the rows are distinct too."""
         for table in range(_TABLES):
             sql = f"SELECT count(*), count(DISTINCT id) FROM ids{table}"
             count, distinct = (await client.single(sql)).rows[0]

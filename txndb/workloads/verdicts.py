@@ -1,6 +1,6 @@
-"""What is wrong with the history of a run: one line each. A checker's "unknown" is a finding too.
+"""The findings in a run's history, one line each. A checker's "unknown" is a finding too.
 
-A history that a checker gives up on is a workload that draws too much: it must be made smaller, not be called good.
+If a checker gives up on a history, the workload is too large. It must be made smaller, not counted as passing.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from txndb.checkers.verdict import Verdict
 from txndb.workloads.api import Workload
 
 _UNEARNED_CLASSES: Final = ("22", "23", "42", "54", "XX")
-"""SQLSTATE classes that no recorded operation of any workload can earn: wrong data, violated constraints, unknown or
-wrong names, limits of a statement (a recursion without end reaches one, too), internal errors."""
+"""SQLSTATE classes that no recorded operation of any workload should cause: data errors, constraint violations, unknown
+or wrong names, statement limits (which endless recursion also reaches) and internal errors."""
 
 
 def judge(workload: Workload, history: History, *, real_time: bool) -> list[str]:
-    """All that is wrong with a run's history: errors that nobody has earned, and what the workload's checker finds."""
+    """Return all findings in a run's history: unexpected errors, and those of the workload's checker."""
     unearned = [
         f"{op.f} {op.key} {op.value}: {op.error}"
         for op in history.ops
@@ -27,7 +27,7 @@ def judge(workload: Workload, history: History, *, real_time: bool) -> list[str]
 
 
 def findings(verdict: Verdict, what: str = "") -> list[str]:
-    """What is wrong; empty if the history is valid. `what` names the part of the history judged."""
+    """Return a verdict's findings, or none if the history is valid. `what` names the part that was checked."""
     name = f"{verdict.model} {what}".rstrip()
     if verdict.valid is None:
         return [f"{name}: undecided: {verdict.note}"]
