@@ -265,6 +265,27 @@ def test_d10_a_catalog_query_blocks_nobody_and_is_not_aborted(world: LeaseWorld,
     assert world.at(3, "SELECT w FROM t WHERE k = 2") == [(200,)]
 
 
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "CREATE VIEW asks AS SELECT to_regclass('late') IS NOT NULL AS found",
+        "CREATE VIEW asks AS SELECT has_table_privilege('ann', 'other', 'SELECT') AS found",
+        "CREATE VIEW asks AS SELECT 'late'::text::regclass IS NOT NULL AS found",
+        "CREATE FUNCTION f(r oid DEFAULT to_regclass('late')) RETURNS bool LANGUAGE sql STABLE AS 'SELECT r > 0';"
+        "CREATE VIEW asks AS SELECT f() AS found",
+        "CREATE VIEW below AS SELECT to_regclass('late') AS r;"
+        "CREATE FUNCTION f() RETURNS bool LANGUAGE sql STABLE AS 'SELECT r IS NOT NULL FROM below';"
+        "CREATE VIEW asks AS SELECT f() AS found",
+    ],
+)
+def test_d10_a_catalog_function_that_the_text_does_not_show_sees_the_newest_catalog(world, definition):
+    world.at(1, "CREATE ROLE ann", *definition.split(";"))
+    asker = world.connect(2)
+    world.execute(asker, "BEGIN READ ONLY", "SELECT 1")
+    _at_once(world, 1, "CREATE TABLE late (k INT)", "GRANT SELECT ON other TO ann")
+    assert world.execute(asker, "SELECT found FROM asks") == [(True,)]
+
+
 def test_d9_ddl_of_members_on_both_sides_of_a_version_raise(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -110,6 +110,7 @@ CANARIES: Final = tuple(
         ("D6", "an acquisition has an age of its own", (), DDL),
         ("D7", "CREATE INDEX reads the rows without locking them", (), DDL),
         ("D9", "whoever runs goes on in a newer catalogue, whatever has changed in it", (), DDL),
+        ("D10", "a catalog query reads whichever version its transaction has", (), DDL),
         ("G1", "a joint configuration counts its incoming voters only", ("move",)),
         ("G2", "a configuration is proposed before the last one is committed", ("move",)),
         ("G4", "a learner becomes a voter before it has the data", ("move",)),

@@ -34,6 +34,9 @@ DAWDLE_S: Final = 6.0
 _FORMS_SHARE: Final = 0.1
 _BESIDE_SHARE: Final = 0.15
 _EVERYTHING: Final = "SELECT * FROM items ORDER BY k"
+_X_COLUMN: Final = (
+    "SELECT column_name FROM information_schema.columns WHERE table_name = 'items' AND column_name LIKE 'x%'"
+)
 _PUT: Final = (
     "INSERT INTO items (k, v, g) VALUES ($1, $2, $3) "
     "ON CONFLICT (k) DO UPDATE SET v = excluded.v, g = excluded.g"
@@ -158,7 +161,10 @@ class Ddl:
 
         async def both_ways() -> Any:
             await dawdle()
+            listed = (await client.statement(_X_COLUMN)).rows if style == 1 else None
             rows = (await client.statement(_EVERYTHING)).rows
+            if listed is not None and rows and [name for (name,) in listed] != [f"x{rows[0][-1]}"]:
+                self._problems.append(f"one snapshot lists the columns {listed} and has the row {rows[0]}")
             by_value = (await client.statement("SELECT k, v FROM items WHERE v >= $1 ORDER BY v", (0,))).rows
             probes = []
             for row in rows[-2:]:
@@ -253,15 +259,9 @@ class Ddl:
         dawdle = self._dawdling(client)
 
         async def swap() -> int:
-            await client.statement(
-                "SELECT k FROM items LIMIT 0"
-            )  # A catalog query alone holds off no DDL (D10).
-            names = (
-                await client.statement(
-                    "SELECT column_name FROM information_schema.columns WHERE table_name = 'items'"
-                )
-            ).rows
-            (old,) = [name for (name,) in names if name.startswith("x")]
+            # A catalog query alone holds off no DDL (D10).
+            await client.statement("SELECT k FROM items LIMIT 0")
+            ((old,),) = (await client.statement(_X_COLUMN)).rows
             drop, add = f"DROP COLUMN {old}", f"ADD COLUMN x{value} BIGINT NOT NULL DEFAULT {value}"
             if at_once:
                 await client.statement(f"ALTER TABLE items {drop}, {add}")

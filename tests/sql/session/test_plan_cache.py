@@ -9,7 +9,9 @@ from txndb.sql.catalog.snapshot import MEMO_SWEEP_MIN
 from txndb.sql.executor import table
 from txndb.sql.executor.operators import locking_scan
 from txndb.sql.routines import runtime
+from txndb.sql.session.block import reading
 from txndb.sql.session.planning import planner
+from txndb.sql.session.planning.source import Source
 
 SCHEMA = """
 CREATE ROLE ann LOGIN; CREATE ROLE staff; GRANT staff TO ann;
@@ -192,3 +194,23 @@ def test_codecs_of_dropped_tables_do_not_pile_up():
         return len(root.context.functions.catalog.memo)
 
     assert 0 < run_async(run()) < MEMO_SWEEP_MIN
+
+
+@pytest.mark.parametrize(
+    ("sql", "reads_catalog"),
+    [
+        ("INSERT INTO numbered DEFAULT VALUES", False),
+        ("SELECT current_setting('search_path'), 1 AS regclass", False),
+        ("SELECT nextval('numbered_k_seq')", True),
+        ("SELECT k::regclass FROM numbered", True),
+        ("SELECT current_schema()", True),
+    ],
+)
+def test_the_plan_says_whether_it_needs_the_newest_catalog(sql, reads_catalog):
+    async def run():
+        root = await Database().session()
+        await _must(root, "CREATE TABLE numbered (k serial)")
+        with reading(root.services, None) as block:
+            return (await root.planner.planned(Source(sql), block))[1].reads_catalog
+
+    assert run_async(run()) is reads_catalog

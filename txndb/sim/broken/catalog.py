@@ -8,6 +8,7 @@ from txndb.cluster.catalogleases import HeldLease, LeaseRow, NodeLeases, UserLea
 from txndb.ids import NodeId, Timestamp
 from txndb.sim.broken.variants import Variant
 from txndb.sql.catalog.leases import ANY_TIME_MAX
+from txndb.sql.session.block import Block
 from txndb.txn.coordinator import Transaction
 
 _ask = NodeLeases._ask
@@ -74,4 +75,5 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     ],
     "D6": [Variant(NodeLeases, "_restart_acquiring", _join_as_it_is)],
     "D9": [Variant(NodeLeases, "_carry_over", _carry_all_over)],
+    "D10": [Variant(Block, "may_read_catalog", lambda self: True)],
 }

@@ -36,6 +36,7 @@ from txndb.sql.types.core import (
     element_of,
     is_type_name,
     lookup_type,
+    names_objects,
     type_by_oid,
     type_owner,
 )
@@ -64,6 +65,7 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
     source = expr.type
     if source == target:
         return expr
+    st.resolves_names |= names_objects(target)
     if context == "e" and source.oid == target.oid and target.typmod < 0:
         # the value stays, its modifier is forgotten
         return relabel(expr, target)

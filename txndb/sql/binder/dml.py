@@ -134,7 +134,9 @@ def default_of(st: BindContext, column: ColumnDesc) -> Expr:
 def bind_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Expr:
     """An expression as a column's default value."""
     binder = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions")
-    return assign(st, binder.bind(expr), column)
+    resolves_names, value = st.resolves_names, assign(st, binder.bind(expr), column)
+    st.resolves_names = resolves_names  # An insert into a serial column must not wait for unrelated DDL.
+    return value
 
 
 def next_value_text(sequence: str) -> str:

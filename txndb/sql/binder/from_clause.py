@@ -148,7 +148,7 @@ def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
     if isinstance(relation, VirtualTable):
         cols = [st.new_col(type_by_oid(c.type_oid), c.name, not c.not_null) for c in relation.columns]
         st.demands.on_system(relation)
-        st.system_scans.append(relation)
+        st.reads_catalog = True
         before = len(scope.columns)
         _name_columns(binder.st, scope, alias, [c.name for c in relation.columns], cols, item.alias, item.pos)
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):

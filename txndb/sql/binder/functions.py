@@ -217,6 +217,7 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: Any) -> E
     result = type_by_oid(found.result_oid)
     volatility = "v" if found.volatile or name == "set_config" else "s"
     st.has_effects |= volatility == "v"
+    st.reads_catalog |= found.reads_catalog
     called = fn if found.with_env else with_session
     if volatility == "s":
         called = untracked(called)

@@ -122,8 +122,10 @@ class BindContext:
         """Column id -> (table id, column number from 1), for result descriptions."""
         self.domains: dict[int, int] = {}
         """Column id -> the domain of its values, or of their elements; 0 for none."""
-        self.system_scans: list[VirtualTable] = []
-        """Each scan of a virtual table, with its column ids."""
+        self.reads_catalog = False
+        """Whether it scans a system relation or calls a function that reads the catalog."""
+        self.resolves_names = False
+        """Whether it casts to regclass or a similar type, whose names are looked up while it runs."""
 
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
         """A column id nobody uses yet."""

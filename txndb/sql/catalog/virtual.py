@@ -190,6 +190,12 @@ class CatalogContext(msgspec.Struct, eq=False):
             raise denied(found)
 
 
+_OF_SESSION: Final = words(
+    """current_database current_setting set_config version pg_backend_pid pg_notify pg_trigger_depth txid_current
+    pg_current_xact_id pg_is_in_recovery follower_read_timestamp"""
+)
+
+
 class CatalogFunction(msgspec.Struct, frozen=True, eq=False):
     """A scalar function over the catalogue, e.g. pg_get_userbyid(oid): `fn(context, *args)`.
 
@@ -207,6 +213,11 @@ class CatalogFunction(msgspec.Struct, frozen=True, eq=False):
     with_env: bool = False
     volatile: bool = False
     """Each call counts, and may have to wait."""
+
+    @property
+    def reads_catalog(self) -> bool:
+        """Whether a call may look anything up outside the read set, and so needs the newest catalog (rule D10)."""
+        return not self.volatile and self.name not in _OF_SESSION
 
 
 def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:

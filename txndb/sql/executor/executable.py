@@ -63,9 +63,9 @@ class Executable:
         "param_types",
         "plan",
         "read_only",
+        "reads_catalog",
         "shares_rows",
         "uses",
-        "uses_more",
     )
 
     inputs: CacheInputs
@@ -75,7 +75,7 @@ class Executable:
         self.plan = plan
         self.uses = uses
         """What was looked up in the catalogue for it."""
-        self.uses_more = False
+        self.reads_catalog = False
         """Whether it reads the catalog while it runs, and so needs the newest version (rule D10)."""
         self.kind = plan.kind
         self.infos: Any = None

@@ -35,6 +35,7 @@ from txndb.sql.parse import ast
 from txndb.sql.routines.compiled import Planned, converter
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
+from txndb.sql.session.planning.planner import may_run
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.session import Session
@@ -118,7 +119,7 @@ class CallStack:
                 context.functions.catalog = recording
                 st = BindContext(recording, context.info, context.services.virtual, [], context.env)
                 try:
-                    found = make(st), frozenset(uses)
+                    found = make(st), frozenset(uses), st.reads_catalog
                 except TxndbError:
                     if block.may_use(frozenset(uses)):
                         raise
@@ -126,7 +127,7 @@ class CallStack:
                     context.functions.catalog = outer
                 if found is not None and key is not None:
                     catalog.memo.put(catalog, (key, context.info.rights_key), found, CacheInputs(recording))
-            if found is not None and block.may_use(found[1]):
+            if found is not None and block.may_use(found[1]) and (not found[2] or block.may_read_catalog()):
                 return cast(T, found[0])
             wait(block.renew())
 
@@ -162,8 +163,7 @@ class CallStack:
             and found.inputs.unchanged_in(catalog)
             and planned.search_path == self.context.info.search_path
             and planned.rights_key == self.context.info.rights_key
-            and not found.uses_more
-            and self.block.may_use(found.uses)
+            and may_run(found, self.block)
         )
 
     # --- statements

@@ -319,6 +319,15 @@ class Block:
             lease.planned[uses] = lease.catalog
         return True
 
+    def may_read_catalog(self) -> bool:
+        """Tell whether a statement may read the catalog outside the read set, which takes the newest version. If it
+        may, a snapshot keeps this version from here on (rule D10)."""
+        if self.lease is not None and not self.lease.is_newest():
+            return False
+        if self.snapshot is not None:
+            self.snapshot.fix()
+        return True
+
     def use(self, uses: frozenset[LookupKey]) -> None:
         """Record the read set of a plan that is about to run, or that failed to bind. Raise `CatalogOutdatedError` if
         the caller must `renew` and plan again."""

@@ -244,6 +244,11 @@ TSQUERY: Final = _BY_OID[3615]
 TSVECTOR: Final = _BY_OID[3614]
 
 
+def names_objects(sql_type: SqlType) -> bool:
+    """Tell whether the text of a value names a function, relation, type, schema or role that DDL can change."""
+    return (sql_type.element or sql_type.oid) in (24, 2202, 2205, 2206, 4089, 4096)
+
+
 def reads_names(sql_type: SqlType) -> bool:
     """Whether the texts of its values are names of the catalogue's: of regclass and its kin, of enumerated types."""
     oid = sql_type.element or sql_type.oid

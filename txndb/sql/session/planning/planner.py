@@ -7,9 +7,8 @@ used for as long as all that it has read of the catalog is unchanged. Parsing, p
 
 from __future__ import annotations
 
-import re
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from txndb.errors import PLAN_CHANGED, RetryError, TxndbError, sql_error
 from txndb.sql.binder.scope import BindContext
@@ -28,6 +27,7 @@ from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.services import PLAN_TEXT_LIGHT
+from txndb.sql.types.core import names_objects
 
 
 def must_fit(columns: tuple[ColumnInfo, ...] | None, told: tuple[ColumnInfo, ...] | None) -> None:
@@ -67,12 +67,9 @@ def only(source: Source, statements: list[ast.Statement]) -> ast.Statement:
     return source.node
 
 
-_NAMES_BY_VALUE: Final = re.compile(
-    r"(?:next|curr|set)val|reg(?:class|type|proc|name|role)|pg_get_|pg_has_role|format_type"
-    r"|(?:_privilege|_is_visible|_description)\s*\(",
-    re.IGNORECASE,
-)
-"""Such a statement looks names up while it runs, so it needs the newest catalog. A false match costs only that."""
+def may_run(found: Executable, block: Block) -> bool:
+    """Tell whether a valid plan may run without a newer lease. If so, what it uses is used from here on."""
+    return block.may_use(found.uses) and (not found.reads_catalog or block.may_read_catalog())
 
 
 class Planner:
@@ -121,13 +118,7 @@ class Planner:
         """The same as `planned`, if there is a plan that can run at once."""
         catalog = block.bound()
         found = self._kept(catalog, source) if catalog is not None else None
-        if (
-            catalog is None
-            or found is None
-            or found.uses_more
-            or found.plan.wants_constants
-            or not block.may_use(found.uses)
-        ):
+        if catalog is None or found is None or found.plan.wants_constants or not may_run(found, block):
             return None
         self._context.look_into(catalog, block)
         return catalog, found
@@ -138,10 +129,8 @@ class Planner:
             catalog = block.bound() or await block.current_catalog()
             try:
                 found = await interruptible(partial(self.executable, catalog, source, block))
-                if found.uses_more and block.lease is not None and not block.lease.is_newest():
-                    raise CatalogOutdatedError("the catalogue may have changed before the statement ran")
-                if found.uses_more and block.snapshot is not None:
-                    block.snapshot.fix()  # From here on the snapshot keeps this catalog (rule D10).
+                if not may_run(found, block):
+                    raise CatalogOutdatedError("the catalog may have changed before the statement ran")
                 return catalog, found
             except CatalogOutdatedError:
                 await block.renew()
@@ -159,7 +148,11 @@ class Planner:
                 use_type(untracked, type_.oid)
             found = Executable(untracked, plan, uses)
             found.inputs = CacheInputs(statement.catalog)
-            found.uses_more = bool(statement.system_scans) or _NAMES_BY_VALUE.search(source.text) is not None
+            found.reads_catalog = (
+                statement.reads_catalog
+                or statement.resolves_names
+                or any(map(names_objects, plan.param_types))
+            )
             self.keep(source, found)
         if found.plan.wants_constants and source.literals and source.sql:
             source.put_back(self._services)
