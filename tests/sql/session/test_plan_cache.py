@@ -8,10 +8,12 @@ from tests.sql.harness import Database, outcome, rows, run_async
 from txndb.sql.catalog.snapshot import MEMO_SWEEP_MIN
 from txndb.sql.executor import table
 from txndb.sql.executor.operators import locking_scan
+from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.routines import runtime
 from txndb.sql.session.block import reading
 from txndb.sql.session.planning import planner
 from txndb.sql.session.planning.source import Source
+from txndb.sql.system import system_schemas
 
 SCHEMA = """
 CREATE ROLE ann LOGIN; CREATE ROLE staff; GRANT staff TO ann;
@@ -208,7 +210,11 @@ def test_codecs_of_dropped_tables_do_not_pile_up():
 )
 def test_the_plan_says_whether_it_needs_the_newest_catalog(sql, reads_catalog):
     async def run():
-        root = await Database().session()
+        database = Database()
+        database.services.virtual = system_schemas()
+        for function in sequence_functions():
+            database.services.virtual.register_function(function)
+        root = await database.session()
         await _must(root, "CREATE TABLE numbered (k serial)")
         with reading(root.services, None) as block:
             return (await root.planner.planned(Source(sql), block))[1].reads_catalog
