@@ -1,11 +1,11 @@
-"""`python -m txndb.sim.canaries`: switch every rule off, one at a time, and count the seeds until somebody notices.
+"""`python -m txndb.sim.canaries`: switch every rule off, one at a time, and count the seeds until a check fails.
 
 A checker that never fails proves nothing, and neither does a fault that never hurts. Each rule here was seen to break
 something (in a model, or in this code); the soak's own draw of workloads and faults must notice its absence within
 `SEEDS_MAX` seeds. A canary that is not caught is a bug in the checkers, the workloads or the faults.
 
-Seeds are those of the soak, one after another. One that drew nothing of what a rule is about (no DDL, no clock beyond
-its bound, no power loss) is counted like any other, as a seed that noticed nothing, and need not be run.
+Seeds are those of the soak, in order. A seed that draws nothing relevant to a rule (no DDL, no clock beyond its bound,
+no power loss) is not run, but counts as a seed that detected nothing.
 
 Invariant: `CANARIES` names every switch there is in the code, and no other (a test compares).
 """
@@ -31,28 +31,27 @@ SEEDS_MAX: Final = 1_000
 
 
 POWER: Final = ("power", "power_in_io", "power_torn", "power_in_install", "blackout", "rolling", "restart")
-"""What loses what was not synced."""
+"""Faults that lose unsynced writes."""
 DEPOSED: Final = (
     *("isolate", "isolate_first", "isolate_busiest", "halves", "one_way", "ring", "bridge", "short_reigns"),
     *("first_commit", "voters_restart", "pause", "pause_leader"),
 )
-"""What leaves a process behind that still believes to lead."""
+"""Faults that leave a deposed process believing that it still leads."""
 FALLS: Final = (*DEPOSED, *POWER, "kill", "kill_leader", "stall", "long_stall", "lose", "transfer")
-"""What makes leaders change."""
+"""Faults that cause leader changes."""
 BEYOND: Final = ("clock_jump",)
 SPLIT: Final = ("split", "split_prepared", "split_writing")
 LOCKING: Final = ("append", "rw", "bank", "counter", "cycle", "g2", "monotonic")
-"""Traffic that reads what it then writes."""
+"""Workloads that read what they then write."""
 DDL: Final = ("ddl", "schema", "schema_race")
-"""A workload that changes the catalog."""
+"""Workloads and operator actions that change the catalog."""
 READING: Final = ("register", "append", "rw", "multi-register", "set-full", "comments", "sequential")
-"""Traffic whose reads must be of now."""
+"""Workloads whose reads must be current."""
 
 
 class Canary(msgspec.Struct, frozen=True):
-    """A rule that can be switched off. `faults`: one of these has to be drawn, `workloads`: one of these, as workload
-    or as what is done to the database meanwhile, and with `clocks` clocks that differ, for a seed to be worth running;
-    empty: whatever was drawn."""
+    """A rule that can be switched off. A seed is worth running only if it draws one of `faults`, one of `workloads` (as
+    its workload or as an operator action), and with `clocks` clocks that differ. An empty tuple matches any seed."""
 
     rule: str
     broken: str
@@ -60,10 +59,10 @@ class Canary(msgspec.Struct, frozen=True):
     workloads: tuple[str, ...] = ()
     clocks: bool = False
     besides: tuple[str, ...] = ()
-    """Rules that keep the same harm away by themselves: they are switched off together."""
+    """Other rules that would each prevent the same harm, and so are switched off too."""
 
     def may_show(self, options: WorldOptions) -> bool:
-        """Whether a run of these options has what the rule is about."""
+        """Return whether a run with these options can exercise the rule."""
         drawn = {*options.fault_kinds, *options.database_kinds, *options.churn_kinds}
         return (
             (not self.faults or not drawn.isdisjoint(self.faults))
@@ -153,7 +152,7 @@ CANARIES: Final = tuple(
 
 
 def must_be_known(rules: tuple[str, ...]) -> tuple[str, ...]:
-    """The rules as they are; raises `click.BadParameter` where one is no canary."""
+    """Return the rules unchanged, or raise `click.BadParameter` if one is not a canary."""
     known = [canary.rule for canary in CANARIES]
     unknown = sorted(set(rules).difference(known))
     if unknown:
@@ -177,7 +176,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Look(msgspec.Struct, frozen=True):
-    """What one seed said. `by`: who noticed the canary; empty if nobody did."""
+    """The result of one seed. `by` names the check that caught the canary, or is empty."""
 
     seed: int
     by: str = ""
@@ -185,8 +184,8 @@ class Look(msgspec.Struct, frozen=True):
 
 
 def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -> Iterator[Look]:
-    """One look per seed, until so many of them caught the canary. A seed that is a violation with every rule in place
-    too says nothing of the canary, and is left out."""
+    """Yield one result per seed until `catches` seeds have caught the canary. A seed that also fails with every rule in
+    place proves nothing, and is skipped."""
     found = 0
     broken = msgspec.structs.replace(request, canaries=(canary.rule, *canary.besides))
     for seed in seeds:
@@ -204,7 +203,7 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
 
 
 def catcher(request: Request, report: Report) -> str:
-    """Who noticed: the workload's checker by name, or the sort of invariant."""
+    """Return what caught the canary: the workload's checker, or the kind of invariant."""
     text = report.violation
     if "stopped itself" in text:
         return "a node stopped: " + text.partition("stopped itself: ")[2].partition(":")[0]
@@ -247,7 +246,7 @@ def judge(canary: Canary, looks: Iterable[Look]) -> Finding:
 
 
 def within(seeds: Iterable[int], wall_s: float) -> Iterator[int]:
-    """Seeds for so many real seconds."""
+    """Yield seeds for `wall_s` real seconds."""
     end = time.monotonic() + wall_s
     return itertools.takewhile(lambda _: time.monotonic() < end, seeds)
 

@@ -134,7 +134,7 @@ sim = command
 
 
 def _drawn(page: Path, options: WorldOptions, parts: str) -> tuple[Report, list[str]]:
-    """Run, and write the page."""
+    """Run one seed and write its trace page."""
     with traced() as traces:
         report, story = run_options(options, parts, echo=True)
     try:
@@ -145,7 +145,7 @@ def _drawn(page: Path, options: WorldOptions, parts: str) -> tuple[Report, list[
 
 
 def _replay(path: Path, show: Show, debug: bool) -> int:
-    """Repeat what a file says; 1 if it is a violation."""
+    """Run a replay file, and return 1 if it ends in a violation."""
     try:
         replay = replays.load(path)
     except (OSError, ProtocolError) as error:
@@ -158,7 +158,7 @@ def _replay(path: Path, show: Show, debug: bool) -> int:
 
 
 class Show:
-    """Prints results as asked for, and keeps failing runs."""
+    """Prints results in the requested format, and saves failing runs."""
 
     def __init__(self, *, as_json: bool, trace: bool, shrink: bool, save: Path | None) -> None:
         self.as_json = as_json
@@ -167,14 +167,14 @@ class Show:
         self._save = save
 
     def head(self, title: str, options: WorldOptions | None) -> None:
-        """What is about to run, printed first."""
+        """Print what is about to run."""
         if not self.as_json:
             click.echo(title)
             if options is not None:
                 click.echo(f"options {msgspec.json.encode(options).decode()}")
 
     def result(self, options: WorldOptions, parts: str, report: Report, story: list[str], again: str) -> int:
-        """Print one result; 1 if it is a violation. `again` is the line that repeats it."""
+        """Print one result, and return 1 if it is a violation. `again` is the command that repeats it."""
         if report.ok:
             if not self.as_json and self.trace:
                 click.echo("\n".join(story))

@@ -3,7 +3,7 @@
 A statement travels to its gateway, runs there as a task of the node's process, and its answer travels back. When the
 process dies, the client sees its connection reset; when it hangs, the client gives up after its own timeout.
 
-Transactions, retries and what the history says are `txndb.workloads.recording`.
+`txndb.workloads.recording` handles transactions, retries and the history.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ T = TypeVar("T")
 _WIRE_US: Final = 60
 _NOWHERE: Final = Context()
 _RARELY: Final = 0.05
-"""How often a client hangs up during another statement than COMMIT, for each time that it does so during COMMIT."""
+"""How likely a disconnect is during any other statement, relative to one during COMMIT."""
 
 
 class ClientOptions(msgspec.Struct, frozen=True):
@@ -42,13 +42,13 @@ class ClientOptions(msgspec.Struct, frozen=True):
     """Share of statements before which the client idles, its locks held."""
     dawdle_max_us: int = 50_000
     slow_reader: float = 0.0
-    """Share of pieces of a result that the client takes its time to read, while the rest waits at the node."""
+    """Share of result chunks that the client reads slowly, while the rest waits at the node."""
     extended: float = 0.0
-    """Share of transactions, and of statements alone, that travel as messages of the extended protocol."""
+    """Share of transactions and autocommit statements that use the extended protocol."""
 
 
 class Manners:
-    """One client's behaviour and the chance that decides it; `options` may change while it runs."""
+    """One client's behavior and its random streams. `options` may change during the run."""
 
     def __init__(
         self,
@@ -57,14 +57,14 @@ class Manners:
         messages: Random | None = None,
         count: Callable[[str], None] = lambda what: None,
     ) -> None:
-        """`messages` decides what is drawn of the extended protocol; `count` is told what it did."""
+        """`messages` makes the random choices for the extended protocol, and `count` records each behavior."""
         self.options = options
         self._rng = rng
         self._messages = messages
         self._count = count
 
     def speak(self, session: SqlSession) -> SqlSession:
-        """The session, as this client's statements reach it."""
+        """Wrap the session if this client uses the extended protocol."""
         if self._messages is None or not self.options.extended:
             return session
         return ExtendedSession(
@@ -106,7 +106,7 @@ class SimConnection:
         self._manners = manners
         self._session: SqlSession | None = None
         self._running: asyncio.Task[Any] | None = None
-        """What the node does for this connection."""
+        """The node's task for this connection."""
         self._gone = False
         """Whether the node knows that the client has hung up."""
         self._waiting: asyncio.Future[Any] | None = None
@@ -140,7 +140,7 @@ class SimConnection:
         return await self._remote(lambda: session.execute(sql, params), hang_up_us)
 
     async def run(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        """Use the session at the node for what is more than a statement, such as COPY. It needs no `manners`."""
+        """Run work on the node's session that is more than a statement, such as COPY. It ignores `manners`."""
         if self.broken:
             raise ConnectionLostError("the connection is closed")
         return await self._remote(lambda: work(cast(Session, self._session)))
@@ -161,7 +161,7 @@ class SimConnection:
                 self._loop.call_at_us(when, self._hang_up, context=self._incarnation.context)
 
     async def _remote(self, work: Callable[[], Awaitable[T]], hang_up_us: int = 0) -> T:
-        """Run something at the node; `hang_up_us`: do not wait for it longer than that, and hang up."""
+        """Run `work` at the node. With `hang_up_us`, disconnect if it takes longer than that."""
         answer: asyncio.Future[T] = self._loop.create_future()
         self._waiting = answer
         now = self._loop.now_us
@@ -184,9 +184,9 @@ class SimConnection:
         task.add_done_callback(lambda done: self._answer(done, answer), context=self._incarnation.context)
 
     def _answer(self, done: asyncio.Task[T], answer: asyncio.Future[T]) -> None:
-        """The node's answer sets out for the client."""
+        """Send the node's reply to the client."""
         if self._host.stopping:
-            done.cancelled() or done.exception()  # the connection has ended: nobody hears of it
+            done.cancelled() or done.exception()  # the connection has ended, so discard the result
             return
         error = asyncio.CancelledError() if done.cancelled() else done.exception()
         if error is not None and not isinstance(error, TxndbError):
@@ -211,7 +211,7 @@ class SimConnection:
             self.close()
 
     def _hang_up(self) -> None:
-        """As the wire server: what runs is cancelled, nothing else is begun, and the session ends after it."""
+        """Act as the wire server does on a disconnect: cancel the statement, start no other, then end the session."""
         assert self._session is not None
         self._gone = True
         self._session.cancel()
@@ -239,7 +239,7 @@ class Client(RecordingClient):
         manners: Manners | None = None,
         locking: bool = False,
     ) -> None:
-        """`locking`: read under locks only, which no clock can make wrong."""
+        """With `locking`, all reads take locks, so that no clock error can affect them."""
         super().__init__(number, rng, history, count, clients=clients, locking=locking)
         self._hosts = hosts
         self._timeout_us = timeout_us

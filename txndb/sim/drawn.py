@@ -23,7 +23,7 @@ def _now_us() -> int:
 
 @contextmanager
 def traced() -> Iterator[list[StatementTrace]]:
-    """Around one run; the list is filled when it has ended."""
+    """Trace one run. The yielded list is filled when the run ends."""
     spans: list[Span] = []
     statements: dict[str, list[Span]] = {}
     open_store, run, numbers = Store.__init__, Session._run, count(1)

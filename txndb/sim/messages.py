@@ -1,16 +1,16 @@
-"""A session as a client of the extended protocol uses it, behind the `execute` that workloads know.
+"""An extended-protocol client of a session, behind the `execute` interface that workloads use.
 
-It calls the session as the wire server does for Parse, Bind, Execute, Sync and Query. Drawn per transaction: whether it
-is a block, or one *batch*, an implicit transaction that lasts from its first message to its Sync – or to a Query, which
-ends it as well. Drawn per query: whether its rows are fetched in pieces, and whether a second portal over it stays half
-read (a *look*) while the transaction goes on. A slow reader takes its time between the pieces: meanwhile the
-transaction, its locks and the rest of the result wait at the node.
+It calls the session as the wire server does for Parse, Bind, Execute, Sync and Query. Each transaction is randomly a
+block or one *batch*: an implicit transaction from its first message to its Sync, or to a Query, which also ends it.
+Each query may fetch its rows in chunks, and may leave a second portal over it half read (a *look*) while the
+transaction continues. A slow reader pauses between chunks, while the transaction, its locks and the rest of the result
+wait at the node.
 
 Invariants:
 1. The caller of `execute` sees no difference: a failed batch refuses statements until COMMIT or ROLLBACK, as a block
    does.
-2. All rows of a look are those that the query gave, whatever the transaction wrote since, if it commits. An attempt
-   that lost may have seen a mixture (rule K4), so it is not judged before.
+2. If the transaction commits, a look returns the same rows as the query did, whatever the transaction wrote since. An
+   attempt that lost may have seen an inconsistent view (rule K4), so looks are checked only after the commit.
 """
 
 from __future__ import annotations
@@ -39,18 +39,18 @@ _SAVEPOINT: Final = "SAVEPOINT "
 
 
 class LookError(Exception):
-    """A portal did not show its transaction as it was: a finding."""
+    """A portal did not show its transaction's state as of the time it was bound."""
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What a statement gave."""
+    """A statement's result."""
 
     tag: str
     rows: Rows = []
 
 
 class _Look:
-    """A portal that is half read, and the rows it has to give in all."""
+    """A half-read portal, and the rows that it must return in total."""
 
     def __init__(self, portal: str, sql: str, depth: int, rows: Rows, expected: Rows) -> None:
         self.portal = portal
@@ -62,7 +62,8 @@ class _Look:
 
 
 class ExtendedSession:
-    """See the module's specification. `share`: of transactions, and of statements alone, that go this way.
+    """The client described in the module docstring. `share` is the share of transactions and autocommit statements that
+    use the extended protocol.
 
     `reading_us` draws how long the client reads a piece of a result before it wants the next one.
     """
@@ -82,7 +83,7 @@ class ExtendedSession:
         self._extended = False
         """Whether the open transaction's statements travel as messages of the extended protocol."""
         self._batch = ""
-        """The state of the open batch, as `status` tells it; "" if there is none."""
+        """The state of the open batch, as `status` reports it; "" if there is none."""
         self._savepoints: list[str] = []
         self._looks: list[_Look] = []
         self._bound = 0
@@ -93,7 +94,7 @@ class ExtendedSession:
         return self._batch or self._session.status
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
-        """One statement, as drawn."""
+        """Run one statement, in a randomly chosen way."""
         if self.status == "I":
             self._extended = self._rng.random() < self._share()
             self._savepoints, self._looks = [], []
@@ -113,18 +114,18 @@ class ExtendedSession:
         return await self._statement(sql, params)
 
     def cancel(self) -> None:
-        """The client has hung up: what runs ends."""
+        """Cancel the running statement after the client has disconnected."""
         self._gone = True
         self._session.cancel()
 
     async def close(self) -> None:
-        """The connection ended."""
+        """Close the session after the connection has ended."""
         await self._session.close()
 
     # --- messages
 
     def _next(self) -> Session:
-        """Whom the next message goes to: as at the wire server, none is begun after the client has hung up."""
+        """Return the session for the next message. As in the wire server, none starts after a disconnect."""
         if self._gone:
             raise QueryCanceledError("the client has hung up")
         return self._session
@@ -145,7 +146,7 @@ class ExtendedSession:
             self._batch = "E"
 
     async def _more(self, portal: str, max_rows: int) -> Any:
-        """Execute again of a suspended portal, when the client has read what it got before."""
+        """Resume a suspended portal, after the client has read the previous chunk."""
         if reading_us := self._reading_us():
             await asyncio.sleep(reading_us / 1e6)
         try:
@@ -164,14 +165,14 @@ class ExtendedSession:
                 return rows
 
     async def _alone(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
-        """A statement and its Sync, which the server sees coming or does not."""
+        """Run a statement and its Sync. The server may or may not know in advance that the Sync follows."""
         try:
             await self._next().prepare("", sql)
             self._next().bind("", "", params)
             result = await self._next().run_portal("", final=self._rng.random() < 0.7)
         except TxndbError as error:
             await self._session.fail(error)
-            with suppress(TxndbError):  # the first error tells what happened
+            with suppress(TxndbError):  # the first error is the one to report
                 await self._next().sync()
             raise
         await self._next().sync()
@@ -181,7 +182,7 @@ class ExtendedSession:
 
     async def _statement(self, sql: str, params: tuple[Any, ...]) -> QueryResult:
         if sql.startswith(_SAVEPOINT):
-            if self._batch:  # savepoints need a block: BEGIN makes one of the batch, with all that it did
+            if self._batch:  # savepoints need a block, and BEGIN turns the batch into one
                 await self._run("BEGIN", ())
                 self._batch = ""
             self._savepoints.append(sql.removeprefix(_SAVEPOINT))
@@ -213,7 +214,7 @@ class ExtendedSession:
     # --- the end of a transaction
 
     async def _commit(self) -> QueryResult:
-        """Most of the looks are read to their end first; the others are left half read."""
+        """Commit, after reading most looks to their end. The others stay half read."""
         changed = ""
         if self.status == "T":
             for look in [look for look in self._looks if self._rng.random() < _ENDED_SHARE]:
@@ -226,7 +227,7 @@ class ExtendedSession:
         return answer
 
     async def _commit_batch(self) -> QueryResult:
-        """By a Sync, by a Query, or by COMMIT and a Sync."""
+        """Commit a batch with a Sync, with a Query, or with COMMIT and a Sync."""
         self._batch = ""
         way = self._rng.randrange(3)
         if way == 0:
@@ -248,5 +249,5 @@ class ExtendedSession:
 
 
 def _is_query(sql: str) -> bool:
-    """Whether it gives the same rows when it is run again. With SKIP LOCKED other rows may be free by then."""
+    """Return whether a statement returns the same rows when rerun. With SKIP LOCKED it may not."""
     return sql.startswith("SELECT ") and " FROM " in sql and "SKIP LOCKED" not in sql

@@ -1,11 +1,11 @@
-"""What one seed draws: a swarm of options, each run with some faults and without others.
+"""The options that a seed draws. Each run has some faults and lacks others (swarm testing).
 
 Swarm testing (Groce et al., ISSTA 2012): a run that lacks some faults finds bugs that a run with all of them hides.
-The categories named on the command line bound the draw; the seed decides which of them, and how hard.
+The categories named on the command line limit the draw; the seed decides which of them, and how hard.
 
 A run is a function of its options. When and what the nemesis and the operator do is drawn while the run goes on, and
 recorded; with an explicit `schedule` they do that and nothing else, which is how a failing run is made smaller
-(`txndb.sim.shrink`) and kept (`txndb.sim.replay`).
+(`txndb.sim.shrink`) and saved (`txndb.sim.replay`).
 """
 
 from __future__ import annotations
@@ -27,15 +27,16 @@ from txndb.versions import BINARY_VERSION
 
 CATEGORIES: Final = ("crash", "net", "disk", "clock")
 DATABASE: Final = "database"
-"""What is done to the database on purpose: splits, lease transfers, graceful restarts, DDL, reads of the past."""
+"""The category of operator actions: splits, lease transfers, graceful restarts, DDL and historical reads."""
 CLIENT: Final = "client"
-"""What clients do: hang up in the middle of COMMIT, dawdle in transactions, read slowly, send batches of messages."""
+"""The category of client behavior: disconnects during COMMIT, idle transactions, slow reads and message batches."""
 EXTENDED_SHARES: Final = (0.0, 0.0, 0.5, 1.0)
 """Only a whole SQL database has messages of the extended protocol."""
 CHURN: Final = "churn"
-"""Nodes join, leave and are lost; replicas move, ranges merge. In every run where it is named, else in some."""
+"""The category in which nodes join, leave and are lost, replicas move and ranges merge. It applies to every run if it
+is named, and otherwise to some."""
 CHURN_KINDS: Final = {"move": 4, "merge": 4, "join": 1, "decommission": 1, "zone": 1}
-"""With their weights."""
+"""The churn actions and their weights."""
 FAULTS: Final = (*CATEGORIES, DATABASE, CLIENT, CHURN)
 WORKLOADS: Final = ("bank", "cycle", "register")
 _FIRST_SQL_WORKLOADS: Final = (
@@ -61,11 +62,11 @@ SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS)
 """Workloads only a whole SQL database can run."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
-"""This one changes its tables itself, and looks at all their columns."""
+"""The workload that alters its own tables and reads all their columns."""
 DATABASE_KINDS: Final = ("split", "transfer", "restart")
 NODES_MIN, NODES_MAX = 3, 7
 SMALL_NODES, SMALL_CLIENTS, SMALL_SECONDS = 4, 5, 10.0
-"""Runs up to this size look at every machine's invariants after every single event."""
+"""Runs up to this size check every machine's invariants after every single event."""
 EVENT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "crash": ("kill", "power", "pause", "rolling", "blackout", "power_in_io"),
     "net": ("isolate", "halves", "one_way", "ring", "bridge", "slow", "reset"),
@@ -74,40 +75,40 @@ EVENT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
 }
 SCHEMA_RACE: Final = "schema_race"
 SQL_DATABASE_KINDS: Final = ("schema", "old_read", "split_prepared", "split_writing", SCHEMA_RACE, "backup")
-"""Acts that only a whole SQL database understands: DDL on the workload's tables, reads of the past, splits where a
-transaction is at work, DDL that races DDL, backups."""
+"""Operator actions that need a whole SQL database: DDL on the workload's tables, historical reads, splits at a running
+transaction's keys, racing DDL, and backups."""
 FEED_KINDS: Final = ("copy", "copy", "stale_read")
-"""The acts of `txndb.sim.operators.feed`."""
+"""The actions of `txndb.sim.operators.feed`."""
 OUTCOME_TTLS_US: Final = (4_000_000, 60_000_000, 60_000_000)
-"""With the short one a transaction that dawdles is older than outcomes are kept (rule M6). Shorter still, DDL that has
-to wait for leases would never be young enough to commit."""
+"""With the short TTL, an idle transaction outlives its outcome records (rule M6). With a shorter one, DDL that has to
+wait for leases would never be young enough to commit."""
 PAGES_ROWS: Final = (0, 0, 0, 2, 20)
-"""Rows of a scan's page; 0: as many as usual. With few of them a query is half read although its table is short."""
+"""The rows per scan page, or 0 for the default. Small pages leave a query half read even on a short table."""
 LONG_TABLES: Final = "unique-ids"
-"""This workload's have thousands of rows: in such pages a scan would outlast the versions that it reads."""
+"""The workload whose tables have thousands of rows. With small pages, a scan would outlast the versions it reads."""
 RACE_LEASE_US: Final = 2_000_000
-"""A race lasts as long as a catalog lease: with longer ones there would be one a run."""
+"""A race lasts as long as a catalog lease, so longer leases would allow only one race per run."""
 LATER_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "crash": ("kill_leader", "pause_leader", "lose", "half_lost", "clone"),
     "net": ("isolate_first", "isolate_busiest", "clog", "clog_leader", "corrupt"),
     "disk": ("read_error", "engine_error", "long_stall", "rot", "misdirect"),
     "clock": ("clock_unsure",),
 }
-"""Drawn from a stream of their own."""
+"""Further faults, which are drawn from their own random stream."""
 QUICK_ELECTIONS: Final = {"heartbeat_us": 40_000, "election_min_us": 150_000, "election_max_us": 300_000}
-"""With them a new leader begins before the clocks' bounds have passed (rule L1), and many do in one run."""
+"""With these timeouts, a new leader starts within the clocks' error bounds (rule L1), and a run has many leaders."""
 WIDE_ELECTIONS: Final = {"heartbeat_us": 40_000, "election_min_us": 150_000, "election_max_us": 1_500_000}
-"""With them a leader that is cut off goes on for long beside its successor, and only its lease tells it (rule L2)."""
+"""With these timeouts, a partitioned leader long overlaps its successor, and only its lease stops it (rule L2)."""
 RAFT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "crash": ("power_torn", "voters_restart"),
     "net": ("short_reigns", "lost_handover"),
 }
-"""Aimed at elections and at the log's last flush; again a stream of their own."""
+"""Faults aimed at elections and at the log's last flush. They also have their own random stream."""
 RARE_FAULTS: Final[dict[str, dict[str, int]]] = {
     "crash": {"power_in_install": 3},
     "net": {"first_commit": 12},
 }
-"""By category, with their weights: aimed at moments that those above hardly ever meet."""
+"""Faults aimed at moments that the others hardly ever hit, by category and with their weights."""
 SHORT_LOGS: Final = {
     "compact_every_us": 300_000,
     "truncate_entries_min": 1,
@@ -119,27 +120,28 @@ SHORT_LOGS: Final = {
 UNDISTURBED_EVERY_US: Final = 2_000_000
 """Three elections in a row, which `first_commit` needs, do not take place among faults that come more often."""
 RAFT_WEIGHT: Final = 3
-"""Where one of them is drawn it comes often: it takes several to hurt."""
+"""The weight of a drawn Raft fault. It is high because it takes several of them to do harm."""
 CLOCK_BEYOND: Final = "clock_jump"
-"""A clock that is off by more than E and does not know: drawn in few runs, for it costs real-time order (rule T5)."""
+"""The fault of a clock that is silently off by more than E. Few runs draw it, as it breaks real-time order (rule
+T5)."""
 
 
 CLOCK_BEYOND_WEIGHT: Final = 5
-"""A run that has it has it often: what it costs must show within a second, for then the node fences itself."""
+"""The fault is frequent in a run that has it, because the node fences itself within a second of each jump."""
 
 
 NEEDS_VICTIM: Final = frozenset({"lose", "half_lost", "rot", "misdirect"})
 """Faults that cost a machine its synced data; there is one such machine in a run."""
 MOVED: Final = "moved"
-"""A data directory that goes to another host has E raised, for which every member must be there (rule T1): no run with
-it loses one. Drawn from a stream of its own, for whole nodes only."""
+"""The fault that moves a data directory to another host. That raises E, which needs every member (rule T1), so no run
+with it loses a machine. It is drawn from its own stream, and only for real nodes."""
 ELSEWHERE_US: Final = 40_000
 
 
 class Fault(msgspec.Struct, frozen=True, array_like=True):
-    """One thing that was done: when (virtual microseconds after the safety phase began), what, and which of its sort.
+    """One scheduled fault or action: its time (virtual microseconds into the safety phase), kind and number.
 
-    `number` names the stream of chance that decides the rest, so leaving other faults out does not change this one.
+    `number` names the random stream that decides the rest, so leaving other faults out does not change this one.
     """
 
     at_us: int
@@ -173,12 +175,12 @@ class WorldOptions(msgspec.Struct, frozen=True):
     client: ClientOptions = ClientOptions()
     validate_every_event: bool = False
     schedule: tuple[Fault, ...] | None = None
-    """What nemesis and operator do; None = drawn as the run goes on."""
+    """The faults and actions of the nemesis and the operator, or None to draw them during the run."""
     churn_kinds: tuple[str, ...] = ()
     churn_every_us: int = 500_000
     settings: Settings = Settings()
     first_version: int = BINARY_VERSION
-    """The cluster version that all nodes speak at first. The operator's `upgrade` replaces their programs."""
+    """The cluster version that all nodes run at first. The operator's `upgrade` replaces their programs."""
 
     @property
     def real_time_holds(self) -> bool:
@@ -197,7 +199,7 @@ def draw_options(
     sql: bool = False,
     rare: bool = True,
 ) -> WorldOptions:
-    """The options of one seed; what is given (not empty or zero) is not drawn, but drawn numbers stay the same.
+    """Draw the options of one seed. Given options (not empty or zero) override the draw without shifting it.
 
     `sql`: the world is a whole SQL database. `rare`: some runs have `RARE_FAULTS`. What was added later is drawn from a
     stream of its own.
@@ -252,20 +254,22 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
     """A workload that needs a whole SQL database, or "" for none."""
     drawn = ""
     if rng.random() < SQL_WORKLOADS_SHARE and sql:
-        drawn = rng.choice((*_FIRST_SQL_WORKLOADS, CHANGES_ITS_SCHEMA))  # DDL has the most to lose
+        # DDL has double weight, as it is the most at risk
+        drawn = rng.choice((*_FIRST_SQL_WORKLOADS, CHANGES_ITS_SCHEMA))
     locks = derive(seed, "options/locks")
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 
 def _with_feed(options: WorldOptions) -> WorldOptions:
-    """With COPY, NOTIFY and stale reads in some runs. Snapshots are only as good as the clocks."""
+    """Add COPY, NOTIFY and stale reads to some runs, unless clocks may break their bound."""
     if derive(options.seed, "options/feed").random() >= 0.15 or not options.real_time_holds:
         return options
     return msgspec.structs.replace(options, database_kinds=options.database_kinds + FEED_KINDS)
 
 
 def _with_versions(options: WorldOptions) -> WorldOptions:
-    """With a rolling upgrade in some runs. It begins before version 3 only where the run needs nothing of that."""
+    """Add a rolling upgrade to some runs. It starts below version 3 only if the run needs no feature of that
+    version."""
     rng = derive(options.seed, "options/versions")
     if rng.random() >= 0.15:
         return options
@@ -283,11 +287,11 @@ def _with_versions(options: WorldOptions) -> WorldOptions:
 
 
 def _with_churn(options: WorldOptions, *, always: bool) -> WorldOptions:
-    """With churn, and with a cluster that is so impatient that it repairs, merges and checks within a run."""
+    """Add churn, with timeouts so short that the cluster repairs, merges and checks ranges within a run."""
     rng = derive(options.seed, "options/churn")
     if rng.random() < 0.5 and not always:
         return options
-    # While E is being raised every member must be there, and nobody is admitted before it is (rule T1).
+    # Raising E needs every member, and no node is admitted until it is raised (rule T1).
     raises = not {MOVED, CLOCK_BEYOND}.isdisjoint(options.fault_kinds)
     drawn = [
         kind
@@ -315,7 +319,7 @@ def _is_small(nodes: int, clients: int, seconds: float) -> bool:
 
 
 def _with_rare(options: WorldOptions, used: tuple[str, ...]) -> WorldOptions:
-    """With rare faults, in runs that draw some, and with what these need to meet their moments."""
+    """Add rare faults to some runs, with the settings that they need to take effect."""
     rng = derive(options.seed, "options/rare")
     drawn = {
         kind: weight
@@ -373,8 +377,8 @@ def _draw_moved(rng: Random, kinds: list[str]) -> list[str]:
 
 
 def _draw_sql_kinds(rng: Random, workload: str, faults: list[str]) -> tuple[str, ...]:
-    """The workload of DDL changes its tables itself, and looks at all columns. Snapshots are only as good as the
-    clocks."""
+    """Draw the SQL operator actions. The DDL workload gets no schema changes, because it reads all columns. Historical
+    reads and backups need clocks within their bound."""
     schema, old_read = rng.random() < 0.5, rng.random() < 0.5
     split_prepared, split_writing = rng.random() < 0.5, rng.random() < 0.5
     kinds = (
@@ -429,15 +433,15 @@ def _draw_io(rng: Random, *, faulty: bool) -> IoOptions:
 
 
 def _draw_raft(rng: Random) -> RaftOptions:
-    """Small numbers bring truncated logs, snapshots for stragglers, sealed segments, appends of one entry and many
-    elections into a run of ten seconds; with the usual ones runs are as they are in the field."""
+    """Draw Raft options. Small values bring log truncation, snapshots, sealed segments, one-entry appends and many
+    elections into a ten-second run. The default values give runs like those in production."""
     usual = RaftOptions()
     drawn = RaftOptions(
         compact_every_us=rng.choice((300_000, 1_000_000, usual.compact_every_us)),
         truncate_entries_min=rng.choice((4, 32, usual.truncate_entries_min)),
         keep_entries=rng.choice((20, 200, usual.keep_entries)),
         segment_bytes=rng.choice((16_384, 262_144, usual.segment_bytes)),
-        reserve_bytes=1 << 20,  # room for every flush; to write the usual one takes a twelfth of a run's time
+        reserve_bytes=1 << 20,  # enough for any flush; writing the default takes a twelfth of a run's time
         append_bytes_max=rng.choice((1, 1, 2_000, usual.append_bytes_max)),
         **rng.choice((QUICK_ELECTIONS, WIDE_ELECTIONS, {})),
     )

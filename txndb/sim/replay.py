@@ -39,7 +39,7 @@ def save(replay: Replay, directory: Path) -> Path:
 
 
 def load(path: Path) -> Replay:
-    """Read a replay file. Raises `OSError`, and `ProtocolError` for a file that is none."""
+    """Read a replay file. Raises `OSError`, and `ProtocolError` for a file that is not one."""
     try:
         replay = msgspec.json.decode(path.read_bytes(), type=Replay)
     except msgspec.MsgspecError as error:

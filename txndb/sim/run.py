@@ -27,7 +27,7 @@ from txndb.sim.world import Report, ViolationError, World
 
 WALL_SECONDS_MAX: Final = 120
 SEEDS_PER_PROCESS: Final = 500
-"""A new process costs as much as half a seed, and an old one is neither slower nor larger."""
+"""Starting a process costs half a seed, and an old process is neither slower nor larger."""
 NODE_PARTS: Final = "txndb.sim.machine.process:node_parts"
 
 
@@ -89,7 +89,7 @@ def run_seed(request: Request, seed: int, echo: bool = False) -> tuple[Report, l
 def run_options(
     options: WorldOptions, parts: str, *, echo: bool = False, debug: bool = False
 ) -> tuple[Report, list[str]]:
-    """Run what is written out; `debug`: stop in the debugger at a violation.
+    """Run the given options. With `debug`, stop in the debugger at a violation.
 
     Virtual time cannot end a loop without awaits, so real time does, with the stack as the violation.
     """
@@ -116,7 +116,9 @@ def stop_in_debugger(world: World, error: Exception) -> None:
     sys.stderr.write(f"{type(error).__name__}: {error}\n")
     debugger = pdb.Pdb()
     if isinstance(error, ViolationError) or error.__traceback__ is None:
-        with contextlib.suppress(bdb.BdbQuit):  # by `quit`, which here as below leads on to the report
+        with contextlib.suppress(
+            bdb.BdbQuit
+        ):  # raised by `quit`, which here as below continues to the report
             debugger.set_trace(sys._getframe())
             return  # it stops here, within the suppression
     else:
@@ -125,7 +127,7 @@ def stop_in_debugger(world: World, error: Exception) -> None:
 
 
 def _settle_in(parts: str) -> None:
-    """Load in a new process what all of its runs need, and keep their collections of garbage from looking at it."""
+    """Load what all runs need in a new process, and exclude it from garbage collection."""
     load_parts(parts)
     gc.collect()
     gc.freeze()
@@ -172,7 +174,7 @@ def shrunk(
 
 
 def replay_of(options: WorldOptions, report: Report, parts: str) -> Replay:
-    """What repeats a failed run wherever this code is."""
+    """Build a replay that repeats a failed run on any checkout of this code."""
     explicit = msgspec.structs.replace(options, schedule=report.schedule)
     return Replay(FORMAT, commit(), parts, report.violation, report.trace_hash, explicit)
 

@@ -1,4 +1,4 @@
-"""What Raft and its leases promise, watched over the whole cluster while it runs.
+"""The safety properties of Raft and its leases, checked across the cluster while it runs.
 
 - *Election safety* (Raft paper §5.2): a term of a range has at most one leader.
 - *State machine safety* (§5.4.3): what one replica applied at an index no other replica ever contradicts. By
@@ -7,9 +7,9 @@
   by its own clock. A paused process holds what it held: it will look at its clock before it answers (rule L2).
 
 `look` is called ten times a second, and before a process ends. It reads what replicas have in memory: it costs a
-simulated disk nothing, and takes none of the errors ordered there.
+simulated disk nothing, and triggers none of its scheduled errors.
 
-Invariant: what was seen once is remembered for the whole run, over restarts and changes of replicas.
+Invariant: what was seen once is remembered for the whole run, across restarts and changes of replicas.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from txndb.sim.machine.host import SimHost
 
 
 class RaftWatch:
-    """What was seen of the Raft groups of one world."""
+    """The observed history of one world's Raft groups."""
 
     def __init__(self) -> None:
         self._leaders: dict[tuple[int, int], int] = {}
@@ -26,10 +26,10 @@ class RaftWatch:
         self._terms: dict[tuple[int, int], tuple[int, int]] = {}
         """(range, index) -> (term of the applied entry, the machine that was first seen to have applied it)."""
         self._seen: dict[int, dict[int, int]] = {}
-        """Machine -> range -> up to which index its process was looked at."""
+        """Machine -> range -> the index up to which its process was checked."""
 
     def look(self, host: SimHost) -> str:
-        """Compare one machine with all that was seen; what is wrong, or an empty string."""
+        """Compare one machine with all earlier observations. Return a violation, or an empty string."""
         brain = host.brain
         if brain is None:
             return ""
@@ -51,7 +51,7 @@ class RaftWatch:
 
     @staticmethod
     def compare_leases(hosts: list[SimHost]) -> str:
-        """Whether two machines hold one lease at this instant; what is wrong, or an empty string."""
+        """Check that no two machines hold the same lease now. Return a violation, or an empty string."""
         holders: dict[int, int] = {}
         for host in hosts:
             if host.brain is None or not host.ready:
@@ -63,5 +63,5 @@ class RaftWatch:
         return ""
 
     def forget(self, machine: int) -> None:
-        """A machine's process has ended: the next one is looked at from the beginning."""
+        """Forget the position of an ended process, so that the next one is checked from the beginning."""
         self._seen.pop(machine, None)

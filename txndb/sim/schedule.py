@@ -1,8 +1,8 @@
-"""When what is done to a world: drawn as the run goes on and recorded, or given and followed to the letter.
+"""The schedule of faults and actions: either drawn during the run and recorded, or given and followed exactly.
 
 One actor (the nemesis, the operator) asks for its next fault and waits for its time. Recorded faults, given back as the
-options' `schedule`, happen again at the same virtual times with the same chance, so the run is the same; any of them
-may be left out.
+options' `schedule`, happen again at the same virtual times with the same random streams, so the run is the same; any of
+them may be left out.
 """
 
 from __future__ import annotations

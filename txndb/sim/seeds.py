@@ -1,4 +1,4 @@
-"""Chance for a simulation: every generator is derived from the one seed by name.
+"""Randomness for a simulation: every generator is derived by name from the one seed.
 
 A stream per purpose ("network", "clock/2", …) keeps runs stable: drawing one more number in one place does not shift
 every other place. The derivation goes through BLAKE2b, never through `hash()`, which differs between processes.

@@ -1,8 +1,9 @@
-"""Making a failing run smaller: fewer faults, a shorter time, fewer clients and nodes, kinder wires and disks.
+"""Making a failing run smaller: fewer faults, a shorter time, fewer clients and nodes, more reliable networks and
+disks.
 
 The approach is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002) over
 the recorded schedule: leave out halves, quarters and so on down to single faults, and keep what still fails. That works
-because each fault has a stream of chance of its own. Then every other option is replaced by its tamest value, one at a
+because each fault has a random stream of its own. Then every other option is replaced by its mildest value, one at a
 time. All of it is repeated until a whole round changes nothing, or the time is over.
 
 Invariant: what `shrink` returns was run, and failed in the same manner (`signature`) as what it was given.
@@ -30,13 +31,13 @@ Runner = Callable[[WorldOptions], Report]
 
 
 def signature(violation: str) -> str:
-    """What sort of violation it is: its first words, without the phase, the time and any number."""
+    """Return the kind of a violation: its first words, without the phase, the time or any number."""
     text = re.sub(r"^\[[^\]]*\] ", "", violation).partition("\n")[0]
     return re.sub(r"[0-9]+", "#", text)[:_SIGNATURE_CHARS]
 
 
 class Shrinker:
-    """One search. `run` runs a world; `say` is told what was left out; `wall_s` bounds it all."""
+    """One shrinking search. `run` runs a world, `say` reports each reduction, and `wall_s` limits the time."""
 
     def __init__(self, run: Runner, wall_s: float, say: Callable[[str], None]) -> None:
         self.runs = 0
@@ -97,7 +98,7 @@ class Shrinker:
         return best
 
     def _tamer(self, options: WorldOptions) -> tuple[WorldOptions, Report] | None:
-        """Make one option after the other tamer, as far as the run still fails."""
+        """Make each option milder in turn, as long as the run still fails."""
         best: tuple[WorldOptions, Report] | None = None
         for step in _STEPS:
             current = best[0] if best is not None else options
@@ -117,7 +118,7 @@ def _difference(before: WorldOptions, after: WorldOptions) -> str:
     return ", ".join(f"{name} = {getattr(after, name)}" for name in names if name != "schedule")
 
 
-# --- steps: tamer options made of given ones, the boldest first
+# --- steps: milder variants of the options, the largest change first
 
 
 def _shorter(options: WorldOptions) -> Iterator[WorldOptions]:

@@ -1,6 +1,6 @@
-"""Bounds made so small that a run of a few seconds meets what else only large transactions do: writes prepared in parts
-and bounded last, parts resolved out of turn for their readers, pages locked as spans, indexes filled at once.
-Tenures of advisory locks are short enough to end."""
+"""Limits so small that a short run reaches the code paths of large transactions: writes prepared in parts and bounded
+last, parts resolved out of turn for their readers, pages locked as spans, and direct index backfills. Advisory lock
+leases are short enough to expire."""
 
 from __future__ import annotations
 
@@ -31,15 +31,15 @@ PAGES: Final = (
     Variant(commit, "ENTRY_WRITES_MAX", 2),
     Variant(locks, "POINTS_MAX", 0),
 )
-"""Besides, for every other of these seeds: parts of two writes, which a new leader locks as pages."""
+"""Added for every second small-scale seed: parts of two writes, which a new leader locks as pages."""
 PIECES: Final = (
     Variant(snapshots, "CHUNK_BYTES", 1_000),
     Variant(receiving, "GATHERED_BYTES_MAX", 0),
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
 )
-"""For odd seeds: snapshots of many pieces, written in place, which go on where they broke."""
+"""For odd seeds: snapshots of many chunks, which are written in place and resume after an interruption."""
 ONE_IN: Final = 3
-"""So many seeds are run at this scale."""
+"""One in this many seeds runs at the small scale."""
 
 
 @contextmanager

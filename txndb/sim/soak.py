@@ -38,10 +38,10 @@ class Summary(msgspec.Struct):
     faults: Counter[str] = msgspec.field(default_factory=Counter)
     workloads: Counter[str] = msgspec.field(default_factory=Counter)
     counts: Counter[str] = msgspec.field(default_factory=Counter)
-    """What happened besides: frames lost, nodes that stopped themselves, errors by SQLSTATE."""
+    """Other events: lost frames, nodes that stopped themselves, and errors by SQLSTATE."""
 
     def add(self, report: Report, workload: str) -> None:
-        """One more run."""
+        """Add the results of one run."""
         self.seeds += 1
         self.virtual_hours += report.virtual_s / 3600
         self.workloads[workload] += 1

@@ -27,7 +27,7 @@ class Trace:
         self._instants = array("Q")
 
     def message(self, now_us: int, sender: int, receiver: int, payload: bytes) -> None:
-        """One frame arrived."""
+        """Record the arrival of a frame."""
         self._hash.update(_PACK(now_us, sender & 0xFFFF, receiver & 0xFFFF))
         self._hash.update(payload)
 
@@ -38,7 +38,7 @@ class Trace:
         self.story.append(line)
 
     def instant(self, now_us: int, callbacks_run: int) -> None:
-        """Time is about to move on from `now_us`."""
+        """Record that time is about to advance from `now_us`."""
         instants = self._instants
         instants.append(now_us)
         instants.append(callbacks_run)

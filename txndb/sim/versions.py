@@ -1,4 +1,4 @@
-"""Watches a rolling upgrade: no node uses a cluster version that one of its members does not speak."""
+"""Watches a rolling upgrade: no node uses a cluster version that one of its members does not support."""
 
 from __future__ import annotations
 

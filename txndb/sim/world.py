@@ -9,9 +9,9 @@ The course of a run (TigerBeetle's VOPR and FoundationDB's simulator do the same
    their Raft logs match (Raft's log matching property, Ongaro §3.5).
 5. *verdict*: everything is read once more, and the checker judges the whole history.
 
-A violation is: a checker's finding, an exception that leaves a callback or a task unseen, a failed `validate()` (looked
-at ten times a second, in some small runs after every event), a node that stops itself without cause or serves although
-its data is damaged, or a phase that does not end within its bound. The first one ends the run.
+A violation is: a checker's finding, an exception that leaves a callback or a task unseen, a failed `validate()`
+(checked ten times a second, and in some small runs after every event), a node that stops itself without cause or serves
+although its data is damaged, or a phase that does not end within its time limit. The first one ends the run.
 
 Invariant: the run depends on its options only. Its trace hash is the proof.
 """
@@ -61,7 +61,7 @@ PROGRESS_US: Final = 60_000_000
 STOP_US: Final = 90_000_000
 QUIESCE_US: Final = 60_000_000
 PROOFS: Final = 5
-"""Operations after which a client of a healed cluster has shown that it gets on, and waits for the slowest one."""
+"""The operations after which a client of a healed cluster has shown progress, and waits for the slowest one."""
 PROVEN_PAUSE_S: Final = 0.5
 PATIENCE_US: Final = 30_000_000
 VALIDATE_US: Final = 100_000
@@ -71,11 +71,11 @@ RESTART_US: Final = 500_000
 
 
 class ViolationError(Exception):
-    """Something that must not happen did."""
+    """An invariant was violated."""
 
 
 class Report(msgspec.Struct, frozen=True):
-    """What came of one seed."""
+    """The result of one seed."""
 
     seed: int
     ok: bool
@@ -88,7 +88,7 @@ class Report(msgspec.Struct, frozen=True):
     operations: dict[str, int]
     trace_hash: str
     schedule: tuple[Fault, ...] = ()
-    """What nemesis and operator did; kept of failed runs only."""
+    """The actions of the nemesis and the operator, recorded only for failed runs."""
 
 
 class World:
@@ -102,7 +102,7 @@ class World:
         echo: bool = False,
         on_violation: Callable[[World, Exception], None] | None = None,
     ) -> None:
-        """`on_violation` is called while everything stands as it stood at the violation."""
+        """`on_violation` is called while the world is still in its state at the violation."""
         self.options = options
         self._on_violation = on_violation
         self.loop = VirtualLoop()
@@ -235,7 +235,7 @@ class World:
         return tuple(sorted(taken, key=lambda fault: fault.at_us))
 
     def _drive(self, course: Coroutine[Any, Any, None]) -> None:
-        """Run the course to its end, looking at every machine's invariants on the way."""
+        """Run all phases, checking every machine's invariants along the way."""
         main = self.loop.create_task(course)
         collect_us = COLLECT_US
         while not main.done():
@@ -261,7 +261,7 @@ class World:
             raise ViolationError(wrong)
 
     def _on_end(self, host: SimHost) -> None:
-        """What a process knew last is seen before it is gone."""
+        """Check a process one last time before it ends."""
         if wrong := self._raft_watch.look(host):
             self.loop.problems.append(wrong)
         self._raft_watch.forget(host.machine)
@@ -327,7 +327,7 @@ class World:
     async def _until(
         self, done: Callable[[], bool], bound_us: int, otherwise: str | Callable[[], str]
     ) -> None:
-        """Wait, within a bound, for something to be so."""
+        """Wait for a condition, and report a violation if it takes longer than `bound_us`."""
         limit = self.loop.now_us + bound_us
         while not done():
             if self.loop.now_us > limit:
@@ -366,7 +366,7 @@ class World:
         return f"not ready: {missing}" if missing else ""
 
     def _unrest(self) -> str:
-        """What still keeps the cluster from rest: held locks, or replicas that differ."""
+        """Describe why the cluster is not yet at rest, such as held locks or replicas that differ."""
         brains: dict[int, Brain] = {}
         for host in self.hosts:
             if host.lost:
@@ -402,7 +402,7 @@ class World:
                 logs = host.brain.raft_logs()
             except (TxndbError, ProcessEnded):
                 if host.suspect:
-                    continue  # it found what was done to its disk
+                    continue  # it detected the injected corruption
                 raise
             for range_id, log in logs.items():
                 for other, known in seen.setdefault(range_id, []):
@@ -481,7 +481,9 @@ class World:
                 pause += 20_000
             await asyncio.sleep(pause / 1e6)
             if client.operations_ok >= self._done_at_heal.get(client, client.operations_ok) + PROOFS:
-                await asyncio.sleep(PROVEN_PAUSE_S)  # at full speed those who got on took a quarter of a run
+                await asyncio.sleep(
+                    PROVEN_PAUSE_S
+                )  # at full speed, these clients would take a quarter of a run
         client.close()
 
     # --- nodes that stop themselves -------------------------------------------------------------------------------
@@ -491,8 +493,8 @@ class World:
             self.loop.problems.append(f"n{host.machine} serves {host.damage}")
 
     def _on_fatal(self, host: SimHost, error: BaseException) -> None:
-        """A node ended itself: allowed for want of a quorum at start, after an injected disk error, when it found what
-        was done to its data, and while its clock cannot be bounded."""
+        """Handle a node that stopped itself. This is allowed without a quorum at start, after an injected disk error,
+        on finding injected corruption, and while its clock error is unbounded."""
         if isinstance(error, StoreError) and error.message.endswith("is decommissioned"):
             host.lost = True
             return
@@ -513,8 +515,8 @@ class World:
         Scene.start(host)
 
     def _replace(self, host: SimHost) -> None:
-        """A node found its data damaged: its machine is replaced by an empty one, or is gone for good. Once,
-        however many starts have failed: the empty one may be a voter by now."""
+        """Replace a machine with damaged data by an empty one, or remove it for good. This happens only once, however
+        many starts have failed, because the empty machine may be a voter by now."""
         if not host.alive and (host.damage or host.suspect):
             host.wipe()
             host.lost = host.gone_for_good

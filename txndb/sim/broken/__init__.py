@@ -1,12 +1,12 @@
-"""Rules switched off from outside: what the code would be without one of them, put in its place while a test runs.
+"""Mutations that switch rules off: broken variants that replace the real code while a test runs.
 
-The product does not know that this exists. A rule's code stands in a function or attribute of its own; its broken
-variant stands here, in the module named after the part it breaks, and `without` puts it in place:
+The product knows nothing of this package. Each rule's code is in its own function or attribute. Its broken variant is
+here, in the module named after the part that it breaks, and `without` installs it:
 
     with without(("K1", "R3")):
         world.run()
 
-`txndb.sim.canaries` says what happens without each rule, and hunts for it.
+`txndb.sim.canaries` describes the effect of breaking each rule, and searches for it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from txndb.sim.broken.variants import Variant
 
 _PARTS: Final = (raft, raftlog, stores, ranges, txn, catalog, sql, wires, placement)
 BROKEN: Final[dict[str, list[Variant]]] = {}
-"""Rule -> everything that has to be replaced to be without it."""
+"""For each rule, the replacements that switch it off."""
 
 for _part in _PARTS:
     for _rule, _variants in _part.VARIANTS.items():

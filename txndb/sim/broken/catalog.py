@@ -21,19 +21,19 @@ async def _build_on_any(self: NodeLeases, txn: Any, lease: Any, version: int) ->
 
 
 async def _ask_nobody(self: NodeLeases, txn: Any, holder: NodeId, row: LeaseRow, uses: Any) -> Timestamp:
-    """D4: a lease that nobody has returned yet is no reason to wait."""
+    """D4: DDL does not wait for a lease that has not been returned."""
     if holder == self._node.node and row.incarnation == self._node.incarnation:
         return await _ask(self, txn, holder, row, uses)
     return Timestamp(0)
 
 
 async def _wait_for_nobody(self: NodeLeases, *about: Any) -> bool:
-    """D2, D4: nor is a transaction that uses it."""
+    """D2, D4: DDL does not wait for older transactions that use the lease."""
     return False
 
 
 def _carry_all_over(self: NodeLeases, before: HeldLease, after: HeldLease) -> None:
-    """D9: everybody goes on under a newer version, whatever has changed in it."""
+    """D9: every user moves to a newer version, whatever has changed in it."""
     for user in list(before.users):
         user.move(after, frozenset())
 
@@ -45,7 +45,7 @@ def _settled_by_any(self: NodeLeases, row: LeaseRow, version: int) -> bool:
 
 
 def _end_nothing(self: NodeLeases, lease: HeldLease) -> None:
-    """D5: nor for what a DDL changes."""
+    """D5: a lease that was being acquired is not ended for the objects that a DDL changes."""
     lease.ended = {}
 
 

@@ -23,12 +23,12 @@ _view = OutgoingSnapshot.__init__
 
 
 def _incoming_only(config: Config, values: Mapping[ReplicaId, int]) -> int:
-    """G1: the outgoing voters have no say."""
+    """G1: the outgoing voters are not counted."""
     return quorum.majority_value([values[voter] for voter in config.voters])
 
 
 async def _silence_is_proof(self: ReplicaGC, slot: Any, known: Any) -> bool:
-    """G5: nobody is asked."""
+    """G5: a replica assumes that it was removed, without asking."""
     return True
 
 
@@ -36,7 +36,7 @@ _sent: Final[WeakKeyDictionary[Engine, dict[tuple[bytes, bytes], Pairs]]] = Weak
 
 
 class _Resumed:
-    """An engine that gives the first half of a span as it was in the snapshot before."""
+    """An engine that gives the first half of a span as it was in the previous snapshot."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -50,7 +50,7 @@ class _Resumed:
 
 
 def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to: ReplicaId) -> None:
-    """G8: the pieces are not of one index."""
+    """G8: a snapshot's chunks come from different applied indexes."""
     resumed: Any = _Resumed(engine)
     _view(self, resumed, replica, to)
 
@@ -58,7 +58,7 @@ def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to:
 def _remove_first(
     voters: Sequence[allocator.NodeView], *rest: Any, balance: bool
 ) -> allocator.ReplicaChange | None:
-    """G10: a dead voter goes before another is there."""
+    """G10: a dead voter is removed before its replacement is added."""
     for one in voters:
         if one.dead:
             return allocator.ReplicaChange(allocator.Reason.REPAIR, allocator.NOBODY, one.node)

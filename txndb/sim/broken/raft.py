@@ -14,20 +14,20 @@ _durable_indexes: Final = Raft._durable_indexes
 
 
 def _ready_without_fsync(raft: Raft) -> Ready:
-    """Messages leave before what they say is durable."""
+    """Send messages before their state is durable."""
     ready = _ready(raft)
     ready.must_persist = False
     return ready
 
 
 def _forget_the_vote(raft: Raft) -> HardState:
-    """Without the term too: one that is remembered is enough to refuse a candidate that asks again."""
+    """Forget the vote and also the term, because the term alone would refuse a candidate that asks again."""
     raft._persisted = (raft.term, raft.vote)
     return HardState(raft._last_term, NO_REPLICA, raft.commit)
 
 
 def _count_the_farthest(raft: Raft) -> dict[ReplicaId, int]:
-    """As if everybody held what one voter holds."""
+    """Count every voter as holding what the most advanced one holds."""
     held = _durable_indexes(raft)
     return dict.fromkeys(held, max(held.values()))
 

@@ -16,7 +16,7 @@ _begin_flush: Final = RaftLog.begin_flush
 
 
 def _during(function: Callable[P, T], variant: Variant) -> Callable[P, T]:
-    """The function, with something broken while it runs."""
+    """Wrap a function so that a broken variant is in place while it runs."""
 
     def run(*args: P.args, **kwargs: P.kwargs) -> T:
         whole = variant.put()
@@ -33,7 +33,7 @@ def _no_sync(pending: PendingFlush, file: File) -> None:
 
 
 def _begin_flush_without_sync(log: RaftLog, *, attest: bool = False) -> PendingFlush | None:
-    """Flushes are reported as durable that are not; what recovery writes again is."""
+    """Report flushes as durable without syncing them. The flush that recovery writes is still synced."""
     pending = _begin_flush(log, attest=attest)
     if pending is not None:
         vars(pending)["_sync"] = lambda file: None

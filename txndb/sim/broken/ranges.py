@@ -33,13 +33,13 @@ def _snapshot_leaves_no_trace(self: Leaseholder, request: Any, handle: Any) -> A
 
 
 def _shows_at_once(self: Leaseholder, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
-    """M3: nobody waits for what is prepared in parts, bounded or not."""
+    """M3: readers do not wait for a transaction that is prepared in parts, with or without a bound."""
     prepared = self.state.prepares.get(entry.attempt)
     return start if prepared is None or not prepared.is_complete else None
 
 
 def _validate_without_looking(self: Leaseholder, request: api.Validate, handle: Any) -> Any:
-    """M4: lost read locks are no reason, and `read_ts` stays where it was."""
+    """M4: lost read locks are ignored, and `read_ts` stays where it was."""
     before = self.read_ts
     answer = _on_validate(self, request, handle)
     self.read_ts = before
@@ -59,7 +59,7 @@ def _outcome_unseen(self: Any, call: Any, *arguments: Any) -> Any:
 def _still_wounded(
     self: Leaseholder, command: Any, entry: LockEntry, bound: Timestamp, keys: list[bytes], handle: Any
 ) -> None:
-    """C3: what is proposed for an entry does not make it prepared."""
+    """C3: proposing a command for a lock entry does not mark it as prepared."""
     state, before = entry.state, entry.bound
     _propose_entry(self, command, entry, bound, keys, handle)
     entry.state, entry.bound = state, before
@@ -78,13 +78,13 @@ def _wound_at_first_only(self: LockTable, request: Waiter) -> bool:
 
 
 def _apply_anything(self: RangeState, batch: Any, entry: Any, command: Any) -> Any:
-    """C1: whatever its term and generation."""
+    """C1: a command is applied whatever its term and generation."""
     handlers: dict[type, Any] = dict(self._handlers.items())
     return handlers[type(command)](batch, entry, command)
 
 
 def _right_half_knows_nothing(self: RangeState, batch: Any, right: Any, mine: Any) -> None:
-    """T4: it begins without `max_applied_ts`."""
+    """T4: the right half of a split begins without `max_applied_ts`."""
     known, self.max_applied_ts = self.max_applied_ts, Timestamp(0)
     _put_right(self, batch, right, mine)
     self.max_applied_ts = known

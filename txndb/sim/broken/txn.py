@@ -27,7 +27,7 @@ def _fix_anew(self: SnapshotReads) -> Timestamp:
 
 
 def _remember_any(self: Transaction, descriptor: Any, token: bytes, spans: Any) -> None:
-    """K1: another token than before is none of our business."""
+    """K1: a token that differs from the previous one goes unnoticed."""
     own: Any = self
     own.token_for = lambda descriptor: Token(b"")
     try:
@@ -45,7 +45,7 @@ def _forgive(self: Transaction, savepoint: int) -> None:
 
 
 async def _lock_shared(self: Transaction, keys: Sequence[bytes]) -> None:
-    """K2: what is to be written may be read by others until it is."""
+    """K2: keys to be written are locked shared, so other transactions can read them until the write."""
     self._must_live()
     missing = [key for key in keys if key not in self._exclusive]
     if missing:
@@ -53,7 +53,7 @@ async def _lock_shared(self: Transaction, keys: Sequence[bytes]) -> None:
 
 
 def _candidate_by_clock(self: Commit) -> Timestamp:
-    """T4, T5: the gateway's half of them alone would keep what the transaction has read below its commit."""
+    """T4, T5: also disable the gateway's part, which alone would keep the transaction's reads below its commit."""
     return max(self._gateway.clock.latest(), self._txn.not_before)
 
 

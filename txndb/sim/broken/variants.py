@@ -1,4 +1,4 @@
-"""What one broken variant replaces."""
+"""The replacement that one broken variant makes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Variant(NamedTuple):
     value: Any
 
     def put(self) -> Variant:
-        """Put the value in place; returns what puts the old one back."""
+        """Install the value, and return the variant that restores the old one."""
         old = self.owner.__dict__[self.name]
         setattr(self.owner, self.name, self.value)
         return Variant(self.owner, self.name, old)

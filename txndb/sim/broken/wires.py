@@ -1,4 +1,4 @@
-"""Members that do not compare checksums."""
+"""Nodes that do not verify checksums."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A place for backups that all machines reach, and that loses nothing."""
+"""A backup location that all machines can reach and that loses nothing."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _CALL_S: Final = 0.01
 
 
 class Bucket:
-    """A `Location`."""
+    """An in-memory `Location`."""
 
     def __init__(self, address: str) -> None:
         self.address = address

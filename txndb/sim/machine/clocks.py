@@ -4,9 +4,9 @@ The wall clock's error is a triangle wave between -`amplitude_us` and +`amplitud
 that a fault may add; it stays within the node's stated error as long as amplitude and step together do (rule T1). The
 monotonic clock runs at a slightly wrong rate (leases must allow for it: `LEASE_DRIFT_PERCENT`).
 
-Beyond the bound there are two faults. `lose_bound`: the source says that it may be off by more than E, as a kernel does
-that has lost its time servers, before it is. Then the node must stop serving. `jump`: the clock is off by far more than
-E and says nothing. Then real-time order may be lost, but never data (rule T5).
+There are two faults beyond the bound. With `lose_bound`, the source reports that it may be off by more than E before it
+is, like a kernel that has lost its time servers; the node must then stop serving. With `jump`, the clock is off by far
+more than E without reporting it; real-time order may then be lost, but never data (rule T5).
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ class ClockOptions(msgspec.Struct, frozen=True):
     """How wrong clocks are in one run."""
 
     error_bound_us: int = 0
-    """E; 0 = all nodes share one clock."""
+    """The error bound E. Zero means that all nodes share one clock."""
     drift_ppm_max: int = 0
     rate_ppm_max: int = 0
     """How wrong the monotonic clocks' rates are."""
     elsewhere_us: int = 0
-    """How far the clock of another host may be off, beside all that."""
+    """The additional error of another host's clock."""
 
 
 class SimClock:
@@ -72,7 +72,7 @@ class SimClock:
         return max(self._options.error_bound_us + elsewhere_us, self._stated_us)
 
     def move(self, rng: Random) -> None:
-        """The data directory is on another host now: its clock is another, and E may not cover it yet."""
+        """Switch to another host's clock after the data directory has moved. E may not cover its error yet."""
         room_us = self._options.elsewhere_us
         self._moved_us = rng.randrange(-room_us, room_us + 1)
 
@@ -82,15 +82,15 @@ class SimClock:
         return bool(self._jump_us or self._stated_us)
 
     def lose_bound(self, stated_us: int) -> None:
-        """A fault: from now on the source vouches for no less than this error; 0 ends it."""
+        """Inject a fault: the source reports at least this error from now on. Zero ends the fault."""
         self._stated_us = stated_us
 
     def jump(self, jump_us: int) -> None:
-        """A fault: be off by this much, on top of everything else; 0 ends it."""
+        """Inject a fault: add this offset to the clock. Zero ends the fault."""
         self._jump_us = jump_us
 
     def step_within_bound(self, rng: Random) -> int:
-        """A fault: move the clock at once to another error that E still covers; returns the new step."""
+        """Inject a fault: step the clock to another error that E still covers, and return the new step."""
         room = self._options.error_bound_us - self.amplitude_us
         self._step_us = rng.randrange(-room, room + 1) if room > 0 else 0
         return self._step_us

@@ -1,4 +1,4 @@
-"""Where to split a range so that it hurts: keys that transactions under way hold, seen from inside a node.
+"""Adversarial split points: keys that running transactions hold, as seen from inside a node.
 
 Splits at random keys hardly ever meet a transaction in the milliseconds that matter: between its prepare and its end
 (rules R3 and R4), or just before it commits, so that its command and the split's are in the log one after the other
@@ -18,8 +18,7 @@ from txndb.ranges.locks import EntryState, LockEntry
 
 
 def of_prepared(store: Store) -> bytes:
-    """A key that has all writes of a prepared transaction on one side, and another lock of it alone on the other; empty
-    if there is none."""
+    """Return a key that separates all writes of a prepared transaction from another of its locks, or an empty key."""
     for _, entry in _entries(store):
         if entry.state is EntryState.PREPARED and entry.writes:
             first, last = min(entry.writes), max(entry.writes)
@@ -32,7 +31,7 @@ def of_prepared(store: Store) -> bytes:
 
 
 def of_writing(store: Store) -> bytes:
-    """The first key that a transaction is going to write, unless its range may not be split there; else empty."""
+    """Return the first key that a transaction is about to write, if its range can be split there, or an empty key."""
     for range_id, entry in _entries(store):
         if entry.state is EntryState.ACTIVE:
             cut = min((key for key, mode in entry.points.items() if mode == EXCLUSIVE), default=b"")
@@ -53,4 +52,4 @@ CUTS: Final[dict[str, Callable[[Store], bytes]]] = {
     "split_prepared": of_prepared,
     "split_writing": of_writing,
 }
-"""By the operator's act."""
+"""The function that finds the split key, by operator action."""

@@ -1,14 +1,14 @@
 """A faulty disk in memory, deterministic from its random source: an implementation of `txndb.storage.disk.Disk`.
 
 It has a page cache and a medium. Writes change the cache; `fdatasync` copies a file's dirty pages to the medium,
-`sync_dir` the directory. Faults are drawn (`fault_rate`) or ordered (`fail_next`, `crash_at_operation`, `rot`).
+`sync_dir` the directory. Faults are random (`fault_rate`) or scheduled (`fail_next`, `crash_at_operation`, `rot`).
 
     kill()   the process dies: handles are stale, the cache stays
     crash()  power is lost: of each file's dirty pages any may be kept, lost or torn in 512-byte sectors, its size is
              the old or the new one; of the directory's unsynced changes any may be kept or lost
 
 Invariants
-1. What a successful `fdatasync` and `sync_dir` covered is there after any crash, unless it was rotted by order.
+1. What a successful `fdatasync` and `sync_dir` covered is there after any crash, unless `rot` changed it.
 2. After a failed `fdatasync` the dirty pages look clean: a second sync succeeds and writes nothing (so does Linux after
    EIO); reads see them until the crash, which loses each or not.
 3. A failed or short write leaves a prefix of its bytes in the cache.
@@ -31,7 +31,7 @@ FAULTS: Final = ("write", "short_write", "sync", "read", "misdirect")
 
 
 class PowerLostError(Exception):
-    """The ordered crash came in the middle of this operation; every later one raises this too until `crash()`."""
+    """The scheduled crash hit this operation. Every later operation raises this too, until `crash()`."""
 
 
 class _Inode:
@@ -46,7 +46,7 @@ class _Inode:
         self.lost: dict[int, None] = {}
         """Pages that a failed sync left clean in the cache only."""
         self.unsynced_bytes = 0
-        """Written since the last sync."""
+        """The bytes written since the last sync."""
         self._before: dict[int, bytes] = {}
         """What the medium holds of dirty and lost pages, as far as it is not zeros."""
 
@@ -193,7 +193,7 @@ class SimFile:
 
 
 class SimDisk:
-    """One machine's directory. `fault_rate` is the chance of each sort of fault in each operation."""
+    """One machine's directory. `fault_rate` is the probability of each kind of fault in each operation."""
 
     def __init__(self, rng: Random, *, capacity_bytes: int = FREE_BYTES, fault_rate: float = 0.0) -> None:
         self.rng = rng
@@ -206,7 +206,7 @@ class SimDisk:
         self.crash_in_long_sync = False
         """Power is lost at the next sync of more than a sector, with nothing of it synced."""
         self.faults: dict[str, int] = {}
-        """Ordered faults: sort -> how many of the next operations of that sort fail."""
+        """Scheduled faults: for each kind, how many of the next operations fail."""
         self.misdirected: tuple[str, int, int] | None = None
         """The place (name, offset, end) of a write that went elsewhere."""
         self._powerless = False
@@ -261,7 +261,7 @@ class SimDisk:
     # ---- faults
 
     def fail_next(self, sort: str, count: int = 1) -> None:
-        """The next `count` operations of a sort of `FAULTS` fail."""
+        """Make the next `count` operations of a kind in `FAULTS` fail."""
         assert sort in FAULTS, sort
         self.faults[sort] = self.faults.get(sort, 0) + count
 
@@ -276,7 +276,7 @@ class SimDisk:
         return bytes(self._entries[name].cache)
 
     def misdirect(self, target: _Inode, data: bytes, offset: int) -> None:
-        """Write `data` to a drawn sector of a drawn file instead of to its place, which only gets its length."""
+        """Write `data` to a random sector of a random file. The intended file is only extended."""
         names = sorted(self._entries)
         end = offset + len(data)
         self.misdirected = (next(name for name in names if self._entries[name] is target), offset, end)
@@ -289,28 +289,28 @@ class SimDisk:
             victim.write(data, place)
 
     def wipe(self) -> None:
-        """Everything is gone, as with a new disk."""
+        """Erase everything, as if the disk were new."""
         self.kill()
         self._entries, self._durable = {}, {}
         self._unsynced.clear()
         self.misdirected = None
 
     def copy(self, rng: Random) -> SimDisk:
-        """Another disk with what a process would read here now, all of it durable."""
+        """Return a new disk with this one's current contents, all of them durable."""
         other = SimDisk(rng)
         for name in sorted(self._entries):
             other._entries[name] = other._durable[name] = _Inode(self._entries[name].cache)
         return other
 
     def kill(self) -> None:
-        """The process died; the machine and its page cache live on."""
+        """Simulate the death of the process. The machine and its page cache survive."""
         self.generation += 1
         self._powerless = False
         self.crash_at_operation = 0
         self.crash_in_long_sync = False
 
     def crash(self) -> None:
-        """Power was lost and is back."""
+        """Simulate a power loss and restore power."""
         self.kill()
         entries = dict(self._durable)
         for changes in self._unsynced:
@@ -331,7 +331,7 @@ class SimDisk:
         self._powerless = True
 
     def take_crash(self) -> bool:
-        """Count an operation; whether the ordered crash is in it."""
+        """Count an operation, and return whether the scheduled crash hits it."""
         self.operations += 1
         if self.operations == self.crash_at_operation:
             self._powerless = True
@@ -344,7 +344,7 @@ class SimDisk:
         return self.fault_rate > 0 and self.rng.random() < self.fault_rate
 
     def take_ordered(self, sort: str) -> bool:
-        """Whether this operation was ordered to fail."""
+        """Whether this operation was scheduled to fail."""
         ordered = self.faults.get(sort, 0)
         if ordered:
             self.faults[sort] = ordered - 1

@@ -23,7 +23,7 @@ _LAST: Final = b"\xff" * 64
 
 
 class EngineStore:
-    """What is on one machine's disk for the engine."""
+    """The engine's state on one machine's disk."""
 
     def __init__(self, new_engine: Callable[[], Engine], rng: Random) -> None:
         self._new_engine = new_engine
@@ -60,13 +60,13 @@ class EngineStore:
         return unsynced - kept
 
     def kill(self) -> None:
-        """The process died but the machine lives: what was written stays in its page cache, still unsynced."""
+        """Simulate the death of the process. Its writes stay in the page cache, still unsynced."""
         if self._open is not None:
             self._open.dead = True
             self._open = None
 
     def wipe(self) -> None:
-        """The disk is gone."""
+        """Erase the disk."""
         self.kill()
         self._durable = self._new_engine()
         self._batches.clear()

@@ -8,8 +8,8 @@ Invariants:
 1. At most one incarnation of a host is alive.
 2. A new incarnation sees of its predecessor only what disk and engine kept.
 3. `fatal` ends the process at once; whether that was allowed is judged by `on_fatal`.
-4. A machine that lost synced data never starts a process on what is left as if nothing had happened: it is `damage`d,
-   and the process must refuse, or it is wiped.
+4. A machine that lost synced data never restarts normally on what is left. Either its `damage` is set and the process
+   must refuse to start, or it is wiped.
 """
 
 from __future__ import annotations
@@ -84,41 +84,41 @@ class Brain(Protocol):
     async def close(self) -> None: ...
 
     def transfer_lease(self, draw: int) -> None:
-        """Hand the lease of one range led here, if any, to one of its replicas, as drawn."""
+        """Transfer the lease of one range led here, if any, to a replica that `draw` selects."""
 
     def validate(self) -> None:
-        """Raise if an invariant does not hold of a machine that may have changed since it was last validated."""
+        """Raise if an invariant is violated in any state machine that may have changed since the last check."""
 
     async def split_at_work(self, kind: str) -> None:
-        """Split a range led here where a transaction is at work, of a kind of `txndb.sim.machine.cuts`, if one comes
-        soon."""
+        """Split a range led here at a running transaction's key, if one appears soon. `kind` is a key of
+        `txndb.sim.machine.cuts.CUTS`."""
 
     def handed(self) -> dict[int, int]:
-        """Per range a leader has handed over to this node, which does not serve it yet: the term that is for."""
+        """Return the term of each range that was handed over to this node and that it does not serve yet."""
 
     def commits(self) -> dict[int, int]:
-        """Per range held here: Raft's commit index."""
+        """Return the Raft commit index of each range held here."""
 
     def installs(self) -> bool:
-        """Whether a snapshot is being put in the place of a replica that fell behind."""
+        """Return whether a snapshot is replacing the state of a lagging replica."""
 
     def leads(self) -> list[int]:
         """The ranges this node holds the lease of, in order."""
 
     def raft_logs(self) -> dict[int, dict[int, tuple[int, bytes]]]:
-        """Per range held here: index -> (term, payload) of every entry in its Raft log."""
+        """Return, for each range held here, index -> (term, payload) of every entry in its Raft log."""
 
     def reigns(self) -> dict[int, int]:
-        """Per range whose Raft leader this node is, lease or not: the term."""
+        """Return the term of each range whose Raft leader is this node, with or without a lease."""
 
     def leases(self) -> list[int]:
         """The ranges whose lease this node holds at this instant, by its own clock."""
 
     def applied(self, after: dict[int, int]) -> dict[int, list[tuple[int, int]]]:
-        """Per range held here: (index, term) of the entries applied above the index in `after`; reads no disk."""
+        """Return, for each range held here, (index, term) of the entries applied above `after`. Reads no disk."""
 
     def replica_digests(self) -> dict[int, tuple[int, bytes]]:
-        """Per range this node holds a replica of: (applied index, hash of its whole state)."""
+        """Return (applied index, hash of the whole state) for each range with a replica here."""
 
     def pending(self) -> list[str]:
         """Locks, transactions and waiters still held; empty when the cluster is at rest."""
@@ -133,7 +133,7 @@ class Parts(msgspec.Struct, frozen=True):
 
 
 class Machinery(msgspec.Struct, frozen=True):
-    """What all hosts of one world share. What is not given is calm and usual."""
+    """The state that all hosts of one world share. The defaults are ordinary settings without faults."""
 
     network: Network
     parts: Parts
@@ -147,13 +147,13 @@ class Machinery(msgspec.Struct, frozen=True):
     raft: RaftOptions = RaftOptions()
     policy: Policy = Policy()
     page_rows: int = 0
-    """How many rows a scan's page has at most; 0: as many as usual."""
+    """The most rows in a scan's page, or 0 for the default."""
     promises: Promises | None = None
-    """Who is told what leaseholders promise."""
+    """The watcher that checks the leaseholders' guarantees."""
     moments: Moments = msgspec.field(default_factory=Moments)
     buckets: dict[str, Bucket] = msgspec.field(default_factory=dict)
     added: list[int] = msgspec.field(default_factory=list)
-    """Machines that came during the run."""
+    """Machines that were added during the run."""
 
     @property
     def loop(self) -> VirtualLoop:
@@ -170,7 +170,7 @@ class Machinery(msgspec.Struct, frozen=True):
 
 
 class SimRand:
-    """A node's chance."""
+    """A node's source of randomness."""
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
@@ -180,7 +180,7 @@ class SimRand:
 
 
 class SimBody:
-    """Everything one incarnation of a node is given."""
+    """The environment of one incarnation of a node."""
 
     def __init__(self, host: SimHost, incarnation: Incarnation, boot: int) -> None:
         shared = host.shared
@@ -235,17 +235,17 @@ class SimHost:
         self.brain: Brain | None = None
         self.ready = self.has_served = False
         self.stopping = False
-        """A graceful stop is under way: connections are gone, what statements still raise is nobody's."""
+        """Whether a graceful stop is in progress. Connections are closed, so errors of statements are ignored."""
         self.lost = False
         """The machine is gone for good."""
         self.bereft = False
-        """The machine whose synced data may be damaged or lost in this run."""
+        """Whether this is the machine whose synced data may be damaged or lost in this run."""
         self.gone_for_good = False
-        """Whether it is lost when its data is, rather than replaced by an empty one."""
+        """Whether the machine disappears when it loses its data, rather than being replaced by an empty one."""
         self.suspect = False
-        """Something on its disk is not what was written: the node may find that and stop."""
+        """Whether the disk holds corrupt data, which may make the node stop."""
         self.damage = ""
-        """What the node must find at its next start, which must then fail."""
+        """The damage that the node must detect at its next start, which must then fail."""
         self.copies = 0
         self.moves = 0
         """How often its data directory was taken to another host."""
@@ -287,7 +287,7 @@ class SimHost:
             self.disk.kill()
 
     def wipe(self) -> None:
-        """The machine lost everything it had: whatever starts here joins as a new member (rule P7)."""
+        """Erase the machine's data. The next process on it joins as a new member (rule P7)."""
         assert not self.alive
         self.speaks = BINARY_VERSION
         self.disk.wipe()
@@ -298,12 +298,12 @@ class SimHost:
         self.name_all_seeds()
 
     def name_all_seeds(self) -> None:
-        """For a node that has forgotten the members: the one that it first joined through may be gone."""
+        """Use all other machines as seeds, because the one that this node first joined through may be gone."""
         machines = [*range(1, self.shared.machines + 1), *self.shared.added]
         self.seeds = [address_of(machine) for machine in machines if machine != self.machine]
 
     def move(self) -> None:
-        """Take the data directory to another host, which is reached as this one was and has a clock of its own."""
+        """Move the data directory to another host with the same address and a different clock."""
         assert not self.alive
         self.moves += 1
         self.clock.move(derive(self.shared.seed, "move", self.machine, self.moves))
@@ -319,8 +319,8 @@ class SimHost:
         return copy
 
     def _judge_misdirected(self) -> None:
-        """A write went astray. Opening must notice where its place is attested; else it may look like a torn write, the
-        one kind of rot that cannot be found (rule P6): then the machine is replaced."""
+        """Handle a misdirected write. Opening must detect it if its place is attested. Otherwise it may look like a
+        torn write, the one undetectable kind of corruption (rule P6), and the machine is replaced."""
         if is_found_at_open(self.disk):
             self.damage = "with a write gone astray"
         else:
@@ -337,7 +337,7 @@ class SimHost:
         self._on_stop.pop(key, None)
 
     async def stop(self) -> None:
-        """A graceful stop, as SIGTERM makes one: hand leases over, hang up, close; the process has ended."""
+        """Stop gracefully, as on SIGTERM: transfer leases, disconnect clients, close, and end the process."""
         incarnation, brain = self.incarnation, self.brain
         if incarnation is None or brain is None or not self.ready:
             return
@@ -359,7 +359,7 @@ class SimHost:
                 self.kill()
 
     async def retire(self) -> None:
-        """Its node is decommissioned: it stops, and nobody starts it again."""
+        """Stop a decommissioned node for good."""
         self.lost = True
         self.shared.trace.counts["decommissioned"] += 1
         await self.stop()
@@ -375,7 +375,7 @@ class SimHost:
             self.note(f"engine lost {lost} batches")
 
     def fatal(self, error: BaseException) -> None:
-        """The node itself could not go on."""
+        """End the process after a fatal error in the node."""
         if self.alive:
             self._end(f"stopped: {type(error).__name__}: {error}")
             self.store.kill()

@@ -153,9 +153,9 @@ class VirtualLoop(base_events.BaseEventLoop):
         self.graveyard_of: list[Incarnation] = []
         self.problems: list[str] = []
         self.on_instant: Callable[[int, int], None] | None = None
-        """Told (virtual time, callbacks run so far) before time moves: part of the trace."""
+        """Called with (virtual time, callbacks run so far) before time advances, for the trace."""
         self.after_event: Callable[[Incarnation], None] | None = None
-        """Told after every callback of a process that still lives."""
+        """Called after every callback of a live process."""
         self._queue: deque[_Handle] = deque()
         self._timers: list[tuple[int, int, _Handle]] = []
         self._timer_seq = 0
@@ -194,7 +194,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         return handle
 
     def _forget_cancelled(self) -> None:
-        """Most timers are bounds of waits that end well: left where they are, they were 19 of 20."""
+        """Drop cancelled timers. Most timers are timeouts that never fire, and would make up 19 of 20 in the heap."""
         timers = self._timers
         timers[:] = [timer for timer in timers if timer[2].callback is not None]
         heapify(timers)
@@ -231,7 +231,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         return task
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Errors nobody took, such as a task's exception never retrieved: recorded as problems."""
+        """Record unhandled errors, such as a task's exception that was never retrieved, as problems."""
         if not self._buried:
             error = context.get("exception")
             cause = f": {type(error).__name__}: {error}\n{stack_of(error)}" if error is not None else ""
@@ -250,13 +250,13 @@ class VirtualLoop(base_events.BaseEventLoop):
             self.call_soon(self.create_task, agen.aclose())
 
     def __del__(self) -> None:
-        """Nothing of the system is held, so there is nothing to close."""
+        """Do nothing, because the loop holds no system resources."""
 
     def stop(self) -> None:
         self._stop = True
 
     def run_forever(self) -> None:
-        """Run until `stop()`; running dry before that is a deadlock."""
+        """Run until `stop()`. Running out of work before that is a deadlock."""
         if not self._drive(None):
             raise DeadlockError(f"nothing left to run at {self.now_us} us")
 
@@ -272,7 +272,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         self._queue.extend(handles)
 
     def bury(self) -> None:
-        """End the simulation: nothing scheduled runs any more, and unfinished tasks go without a word."""
+        """End the simulation. Nothing scheduled runs any more, and unfinished tasks are dropped silently."""
         self._buried = True
         unfinished = [*self.graveyard, *asyncio.all_tasks(self)]
         for task in unfinished:
@@ -282,7 +282,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore")
-                self._queue.clear()  # it may hold ends of generators that nobody awaits any more
+                self._queue.clear()  # it may hold finalizers of generators that will never be awaited
                 self._timers.clear()
                 self.graveyard.clear()
                 self.graveyard_of.clear()
@@ -306,7 +306,7 @@ class VirtualLoop(base_events.BaseEventLoop):
             sys.set_asyncgen_hooks(*old_hooks)
 
     def _run(self, until_us: int | None) -> bool:
-        """The loop itself, in one piece: a run goes through it some ten thousand times."""
+        """Run the main loop. It is one function for speed, as a run goes through it tens of thousands of times."""
         queue, timers = self._queue, self._timers
         pop, append = queue.popleft, queue.append
         get_incarnation = INCARNATION
@@ -335,7 +335,7 @@ class VirtualLoop(base_events.BaseEventLoop):
                     after_event(incarnation)
                 if ran > self.callbacks_at_once_max:
                     raise LivelockError(f"{ran} callbacks at {self.now_us} us, the last of them {callback!r}")
-            # The traceback of a task's exception may keep this frame, and so the task: nobody would hear of it.
+            # A task's traceback may hold this frame and so the task, whose exception would then never be reported.
             handle = callback = None
             self.callbacks_run += ran
             if self._stop:
@@ -363,7 +363,7 @@ def _ceil_us(seconds: float) -> int:
 
 
 class _Closer:
-    """Closes a coroutine when dropped, for what leaves `__del__` goes to the unraisable hook, whatever it is."""
+    """Closes a coroutine when dropped, so that any exception goes from `__del__` to the unraisable hook."""
 
     def __init__(self, coro: Any) -> None:
         self._coro = coro
@@ -373,7 +373,7 @@ class _Closer:
 
 
 def _ignore_unraisable(unraisable: Any) -> None:
-    """What code of dead processes raises while it is thrown away is of no interest."""
+    """Ignore exceptions that the code of dead processes raises while it is discarded."""
 
 
 def stack_of(error: BaseException) -> str:

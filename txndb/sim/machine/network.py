@@ -5,8 +5,8 @@ other there is one connection. Two kinds of connections, drawn per seed:
 
 - *stream*: frames arrive in order, as over TCP. A frame that is lost loses all that follow it in its direction, and the
   connection breaks, which each side notices on its own after a while; then members dial again.
-- *datagram*: each frame is lost, repeated or overtaken on its own, and nobody is told. Real connections are kinder;
-  the protocol must not need that.
+- *datagram*: each frame is lost, duplicated or reordered independently and silently. Real connections are more
+  reliable, but the protocol must not depend on that.
 
 Invariants:
 1. A frame arrives at most once on a stream, in order, and never over a connection its receiver knows to be broken.
@@ -15,7 +15,7 @@ Invariants:
 
 4. A frame damaged on the wire ends the connection, by the checksum of the real packets (`txndb.cluster.wire.packets`).
 5. Calls and their answers travel in the real envelopes (`txndb.cluster.wire.envelopes`), whose checksum refuses damaged
-   ones; a snapshot's header and chunks reach the receiver damaged, who must find out by itself.
+   ones; a snapshot's header and chunks reach the receiver damaged, which must detect that itself.
 
 What it does not do: limit bandwidth (slow links multiply the delay, clogged ones hold everything back until they are
 free). Faults are applied by `txndb.sim.nemesis`; the node's core sees only `txndb.cluster.environment.Transport`.
@@ -43,10 +43,10 @@ Link = tuple[int, int]
 _CHUNK_WINDOW: Final = 4
 _SNAPSHOT_TIMEOUT_US: Final = 60_000_000
 _SELDOM: Final = 20
-"""A call is lost or damaged, and a chunk of a snapshot damaged, so many times as often as a frame, for so many times
-more are frames."""
+"""Calls are lost or damaged, and snapshot chunks damaged, this many times as often as frames, because frames are that
+much more frequent."""
 _CALLS_LOST_MAX: Final = 0.1
-"""Share of calls that are lost at most: who joins needs several in a row."""
+"""The highest share of lost calls. A joining node needs several calls in a row to succeed."""
 _GARBAGE_BYTES_MAX: Final = 64
 _LATE_US: Final = 500_000
 """On a healed network no frame takes so long."""
@@ -64,7 +64,7 @@ class NetworkOptions(msgspec.Struct, frozen=True):
     datagram: bool = False
     detect_min_us: int = 200_000
     detect_max_us: int = 2_000_000
-    """How long a side takes to notice a connection that died without a word."""
+    """How long a side takes to notice a connection that died silently."""
     redial_us: int = 200_000
     corrupt: float = 0.0
     """Share of frames that the wire damages; calls and snapshots have a larger one (`_SELDOM`)."""
@@ -98,10 +98,10 @@ class Network:
         canaries: tuple[str, ...] = (),
         calls: Random | None = None,
     ) -> None:
-        """`calls` decides which calls and answers are lost; without it none is."""
+        """`calls` decides which calls and replies are lost. Without it, none are."""
         self._calls = calls
         self.keeps_calls = False
-        """No call is lost for the moment."""
+        """Whether the loss of calls is suspended."""
         self.loop = loop
         self.checked = "frames-unchecked" not in canaries
         self.rng = rng
@@ -116,7 +116,7 @@ class Network:
     # --- faults ---------------------------------------------------------------------------------------------------
 
     def block(self, links: Iterable[Link]) -> None:
-        """Nothing crosses these links until as many `unblock`s."""
+        """Block these links until `unblock` has been called as many times."""
         for link in links:
             self._blocked[link] = self._blocked.get(link, 0) + 1
 
@@ -240,11 +240,11 @@ class Network:
         self._schedule(when, connection, direction, target, payload)
 
     def _damage(self, payload: bytes) -> list[bytes]:
-        """Damage a frame's packet; returns the frames that its receiver takes for sound ones: none."""
+        """Corrupt a frame's packet, and return the frames that the receiver accepts. There should be none."""
         self.trace.counts["frame_corrupt"] += 1
         packet = damaged(self.rng, encode_packet([payload]))
         try:
-            # Nothing, too, when the length reaches beyond the packet: the bytes of the next one will not fit either.
+            # This also yields nothing if the length exceeds the packet, as the next packet's bytes would not match.
             frames = PacketReader().feed(packet)
         except ProtocolError:
             return []
@@ -259,7 +259,7 @@ class Network:
         self.later(delay, lambda: self.break_connection(connection, abrupt=True))
 
     def wire(self, message: bytes, what: str) -> bytes:
-        """What arrives of one message of a call or a snapshot."""
+        """Return a message of a call or a snapshot as it arrives, possibly corrupted."""
         share = min(1.0, self.options.corrupt * _SELDOM)
         if not share or self.rng.random() >= share:
             return message
@@ -267,7 +267,7 @@ class Network:
         return damaged(self.rng, message)
 
     def loses_call(self) -> bool:
-        """Whether a call, or its answer, gets lost: its caller learns nothing until its time is over."""
+        """Return whether a call or its reply is lost. The caller learns nothing until it times out."""
         share = min(_CALLS_LOST_MAX, self.options.loss * _SELDOM)
         if not share or self._calls is None or self.keeps_calls or self._calls.random() >= share:
             return False
@@ -327,7 +327,7 @@ class SimTransport:
         self.addresses.pop(node, None)
 
     def reachable_us(self, node: NodeId) -> int:
-        """A process that is held up is reachable; one whose frames are held up is not."""
+        """Return how long a node has been reachable. A paused process is reachable; one with delayed frames is not."""
         connection, network = self.peers.get(node), self.network
         if connection is None or connection.broken or any(connection.lost):
             return 0
@@ -338,7 +338,7 @@ class SimTransport:
         return network.loop.now_us - connection.since_us
 
     def send(self, to: NodeId, payload: bytes) -> None:
-        # Real nodes dial each other, and send on their own connection: whose address is not known cannot be answered.
+        # Real nodes dial each other and send on their own connection, so a node needs the peer's address to reply.
         connection = self.peers.get(to) if to in self.addresses else None
         if connection is not None:
             self.network.carry(connection, self, payload)
@@ -430,7 +430,7 @@ class SimTransport:
             self.network.loop.call_at_us(when, self._dial, peer, context=self.incarnation.context)
 
     def _dial(self, peer: NodeId) -> None:
-        """Try to connect, again and again while this process lives (runs as it)."""
+        """Try to connect, and retry for as long as this process lives (runs as this process)."""
         network = self.network
         if peer in self.peers or peer not in self.addresses:
             return
@@ -467,7 +467,7 @@ class SimTransport:
             self.receiver.on_peer_up(peer)
 
     def _die(self) -> None:
-        """The process is gone: its connections break, sometimes without a word (power loss)."""
+        """Break the connections of a dead process, sometimes silently (power loss)."""
         network = self.network
         if network.listeners.get(self.address) is self:
             del network.listeners[self.address]
@@ -625,7 +625,7 @@ def _fail(answer: asyncio.Future[bytes], reason: str) -> None:
 
 
 def _discard(answer: asyncio.Future[bytes]) -> None:
-    """Nobody will look at this answer any more."""
+    """Discard a reply that will never be read."""
     if not answer.done():
         answer.cancel()
     elif not answer.cancelled():

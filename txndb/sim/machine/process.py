@@ -31,7 +31,7 @@ _LOOKS_US: Final = 3_000_000
 
 
 class PagingReplica(WatchedReplica):
-    """Answers scans in pages of a few rows, as it answers those of long tables in larger ones."""
+    """A replica that serves scans in pages of a few rows, so that small tables exercise paging."""
 
     def __init__(self, page_rows: int, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -62,7 +62,7 @@ class NodeBrain:
         host.shared.loop.create_task(host.retire(), context=Context())
 
     def begin(self, work: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> None:
-        """From outside: have the node run something as a task of its own."""
+        """Run work as a task of the node, from outside its process."""
         self._body.incarnation.call_soon(lambda: self.node.spawn(work(*arguments), "operator"))
 
     async def new_session(self, user: str, database: str) -> SqlSession:
@@ -171,13 +171,13 @@ async def open_node(body: SimBody) -> Node:
     if shared.promises is not None:
         kind = partial(PagingReplica, shared.page_rows) if shared.page_rows else WatchedReplica
         new_replica = partial(kind, shared.promises, shared.moments, f"n{body.host.machine}")
-    # One host for all, or one each: then the second to join has E raised (rule T1).
+    # Use one host for all nodes, or one each, in which case the second to join raises E (rule T1).
     host_id = f"host{body.host.machine}" if shared.seed % 3 == 0 else "host"
     options = NodeOptions(
         host_id=f"{host_id}, left by n{body.host.machine}.{body.host.moves}" if body.host.moves else host_id,
         error_bound_us=shared.clock.error_bound_us,
         speaks=body.host.speaks,
-        gc_every_us=1_000_000,  # often, so that collection races with everything
+        gc_every_us=1_000_000,  # often, so that GC races with everything
         limits=NodeLimits(versions_us=3_000_000, backup_hold_us=6_000_000),
         outcome_ttl_us=shared.outcome_ttl_us,
         catalog_lease_us=shared.catalog_lease_us,

@@ -1,10 +1,10 @@
-"""Damage to a Raft log's files that opening it must find, and how to tell (rule P6).
+"""Corruption of Raft log files that opening must detect, and how to predict that (rule P6).
 
-Everything before the highest attested position of the headers on a disk was known synced: if any byte of it, from the
-floor on, has changed, the node must stop at open and touch nothing. What follows may be taken for a torn write – a
-documented limit –, so a machine on which only that was damaged is replaced instead of restarted.
+Everything before the highest position attested on a disk is known to be synced. If any byte of it above the floor has
+changed, the node must stop at open and modify nothing. Later corruption may be mistaken for a torn write, which is a
+documented limit, so a machine with only that damage is replaced instead of restarted.
 
-It reads the files with the very functions of `txndb.storage.raftlog.format`, and judges nothing itself.
+This module reads the files with the functions of `txndb.storage.raftlog.format`, and makes no checks itself.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Attested(msgspec.Struct, frozen=True):
 
 
 def attested(disk: SimDisk) -> Attested | None:
-    """What the log on a disk vouches for; None when there is nothing yet."""
+    """Return the attested part of the log on a disk, or None if there is none yet."""
     segments = {n: name for name in disk.list() if (n := segment_number(name)) is not None}
     floor, end = 1, Position(0, 0)
     ends: dict[int, int] = {}
@@ -58,7 +58,7 @@ def attested(disk: SimDisk) -> Attested | None:
 
 
 def holds_records(disk: SimDisk) -> bool:
-    """Whether the log on a disk has anything to say; one that never got a record is like none."""
+    """Return whether the log on a disk has any record. A log without records is equivalent to no log."""
     for name in disk.list():
         number = segment_number(name)
         if number is not None:
@@ -71,7 +71,7 @@ def holds_records(disk: SimDisk) -> bool:
 
 
 def damage(disk: SimDisk, rng: Random) -> str:
-    """Change a few bytes where opening must find them; says where, empty when there is no such place."""
+    """Corrupt a few bytes that opening must verify. Return their location, or "" if there are no such bytes."""
     known = attested(disk)
     if known is None:
         return ""
@@ -83,7 +83,7 @@ def damage(disk: SimDisk, rng: Random) -> str:
 
 
 def is_found_at_open(disk: SimDisk) -> bool:
-    """Whether the write that went elsewhere is missing from a place that is vouched for."""
+    """Return whether the misdirected write is missing from an attested part of the log."""
     if disk.misdirected is None:
         return False
     name, offset, end = disk.misdirected

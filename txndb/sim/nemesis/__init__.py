@@ -53,7 +53,7 @@ class Nemesis:
             task.cancel()
         await asyncio.gather(
             *ending, return_exceptions=True
-        )  # each puts back what it changed, then all is healed
+        )  # each fault undoes its own changes before everything is healed
         scene = self._scene
         scene.network.heal(calm(scene.options))
         for host in scene.hosts:

@@ -1,4 +1,4 @@
-"""Faults of clocks: steps within the bound E, a source that vouches for less than E, and lies beyond it."""
+"""Clock faults: steps within the bound E, a source that reports an error above E, and silent jumps beyond it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from txndb.sim.nemesis.scene import Scene
 
 _JUMP_MAX_US: Final = 5_000_000
 _LASTS_MIN_US: Final = 2_000_000
-"""Clients must meet the wrong clock at all; one that is behind does more harm than one that is ahead."""
+"""The least mean duration, so that clients meet the wrong clock. A slow clock does more harm than a fast one."""
 
 
 async def clock_step(scene: Scene) -> None:
@@ -39,7 +39,7 @@ async def clock_unsure(scene: Scene) -> None:
 
 
 async def clock_jump(scene: Scene) -> None:
-    """A clock is off by far more than E, and says nothing."""
+    """A clock is off by far more than E, without reporting it."""
     host = scene.any_host()
     if host.clock.beyond:
         return
@@ -59,7 +59,7 @@ def _drawn_us(scene: Scene) -> int:
 
 
 def heal(host: SimHost) -> None:
-    """A machine's clock keeps its bound again."""
+    """Bring a machine's clock back within its bound."""
     host.clock.jump(0)
     host.clock.lose_bound(0)
 

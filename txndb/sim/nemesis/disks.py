@@ -1,7 +1,7 @@
 """Faults of disks: stalls, errors, no room, and bytes that are not what was written.
 
 Torn and lost writes come with every power loss (`txndb.sim.machine.disk`). Damage to synced bytes is done to one
-machine of a run only (`Scene.victim`): its node must find it and stop; then the machine is replaced, or is gone.
+machine of a run only (`Scene.victim`): its node must find it and stop; the machine is then replaced or lost.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _LONG_STALL_MAX_US: Final = 9_000_000
 
 
 async def stall(scene: Scene) -> None:
-    """The disk does nothing for up to seconds."""
+    """Stall a disk for up to a few seconds."""
     _stalled(scene, _STALL_MAX_US)
 
 
@@ -84,7 +84,7 @@ async def full(scene: Scene) -> None:
 
 
 async def rot(scene: Scene) -> None:
-    """Bits of the synced log change, while the node is down or under it."""
+    """Corrupt bytes of the synced log, while the node is down or while it runs."""
     host = scene.victim()
     at_rest = scene.rng.random() < 0.6
     if at_rest:
@@ -115,7 +115,7 @@ async def misdirect(scene: Scene) -> None:
 
 
 def heal(host: SimHost) -> None:
-    """Nothing more fails on a machine's disk."""
+    """Clear all faults of a machine's disk."""
     host.disk.faults.clear()
     host.disk.crash_at_operation = 0
     host.disk.crash_in_long_sync = False

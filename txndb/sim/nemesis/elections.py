@@ -1,6 +1,5 @@
-"""Faults aimed at elections: leaders that fall silent as soon as they were elected, voters that restart right after
-they have voted, handovers that come to nothing. Chance alone hardly ever meets the few hundred microseconds in which
-they hurt."""
+"""Faults aimed at elections: leaders that fall silent once elected, voters that restart right after voting, and failed
+handovers. Random faults hardly ever hit the few hundred microseconds in which these matter."""
 
 from __future__ import annotations
 
@@ -15,15 +14,15 @@ from txndb.sim.watchers.moments import Looks
 
 _LOOK_US: Final = 200
 _LOOKS_US: Final = 3_000_000
-"""The longest election."""
+"""The longest time to wait for an election."""
 _TRANSFER_US: Final = 200_000
 _REIGNS_MAX: Final = 8
 _COMMIT_LOOKS_MAX: Final = 2_000
 
 
 async def short_reigns(scene: Scene) -> None:
-    """Nothing that a range's leader says reaches anybody any more, from its election or a few messages after it until
-    the next one is elected, which then fares alike: the situation of the Raft paper's Figure 8."""
+    """Drop all messages from a range's leader, from its election or a few messages later until the next leader is
+    elected, and repeat with that one. This is the situation in Figure 8 of the Raft paper."""
     range_id = _any_range(scene)
     silent: list[Link] = []
     term = 0
@@ -41,8 +40,8 @@ async def short_reigns(scene: Scene) -> None:
 
 
 async def first_commit(scene: Scene) -> None:
-    """The Raft paper's Figure 8: nobody hears two leaders of a range from their elections on, nor the third one from
-    its first commit on. What that one has committed, the next leader must have."""
+    """Reproduce the Raft paper's Figure 8: silence two leaders of a range at their elections, and a third at its first
+    commit. The next leader must have what the third has committed."""
     range_id = _any_range(scene)
     silent: list[Link] = []
     term = 0
@@ -53,7 +52,7 @@ async def first_commit(scene: Scene) -> None:
                 return
             host, term = found
             if reign == 0 and any(scene.network.is_blocked(*link) for link in _from(scene, host)):
-                return  # somebody else silenced it: two at once keep anybody from being elected
+                return  # another fault silenced it, and two at once would prevent any election
             if reign == 2:
                 await _next_commit(scene, host, range_id)
             silent = _silence(scene, host, range_id, term, silent)
@@ -91,8 +90,8 @@ async def voters_restart(scene: Scene) -> None:
 
 
 async def lost_handover(scene: Scene) -> None:
-    """A leader hands over to a successor that nobody hears, so somebody else leads first. That one falls silent in
-    turn, and the successor may lead with a handover it must not believe any more (rule L4)."""
+    """Silence the target of a handover, so that another replica leads first. Then silence that one, so that the target
+    may lead with a stale handover, which it must ignore (rule L4)."""
     found = await _next_heir(scene)
     if found is None:
         return
@@ -114,12 +113,12 @@ async def lost_handover(scene: Scene) -> None:
 
 
 def _looks(scene: Scene) -> Looks:
-    """When to look at who leads."""
+    """Return the schedule for polling who leads."""
     return Looks(scene.hosts[0].shared.moments.elected, _LOOK_US, _LOOKS_US)
 
 
 async def _next_heir(scene: Scene) -> tuple[SimHost, int, int] | None:
-    """(machine, range, term) of a replica that was just told to lead in a term, by a leader that was asked to."""
+    """Trigger lease transfers, and return (machine, range, term) of a replica that was just told to lead."""
     looks = _looks(scene)
     transfer_us = 0
     while not looks.are_over():
@@ -150,7 +149,7 @@ def _from(scene: Scene, host: SimHost) -> list[Link]:
 
 
 def _hops_s(scene: Scene, count: int) -> float:
-    """How long so many messages one after another take, about."""
+    """Return roughly how long `count` consecutive messages take."""
     return count * (scene.options.network.latency_mean_us + scene.options.io.latency_mean_us) / 1e6
 
 
@@ -179,7 +178,7 @@ async def _next_reign(scene: Scene, range_id: int, after_term: int) -> tuple[Sim
 
 
 async def _next_commit(scene: Scene, host: SimHost, range_id: int) -> None:
-    """Return when a machine's commit index of a range has grown, or does not for long."""
+    """Wait until a machine's commit index for a range advances, or until a timeout."""
     brain, began = host.brain, _commit(host, range_id)
     for _ in range(_COMMIT_LOOKS_MAX):
         if host.brain is not brain or _commit(host, range_id) > began:

@@ -13,7 +13,7 @@ from txndb.sim.nemesis.scene import Scene
 from txndb.sim.options import NODES_MIN
 
 _DAMAGED: Final = 0.01
-"""Share of frames that are damaged while the wires are bad, and of calls and snapshots many times that."""
+"""The share of frames corrupted during this fault. The share of calls and snapshots is many times higher."""
 
 
 async def _block(scene: Scene, what: str, links: list[Link]) -> None:
@@ -49,7 +49,7 @@ async def isolate(scene: Scene) -> None:
 
 
 async def isolate_first(scene: Scene) -> None:
-    """The leader of range 1, which knows where everything is, is cut off."""
+    """The leader of range 1, which holds the meta index, is cut off."""
     host = scene.leader()
     await _block(scene, f"n{host.machine}, leader of range 1, isolated", _around(scene, host))
 
@@ -61,7 +61,7 @@ async def isolate_busiest(scene: Scene) -> None:
 
 
 async def halves(scene: Scene) -> None:
-    """Two groups that do not reach each other."""
+    """Partition the machines into two groups."""
     machines = _machines(scene)
     cut = scene.rng.randrange(1, len(machines))
     left, right = machines[:cut], machines[cut:]
@@ -77,7 +77,7 @@ async def one_way(scene: Scene) -> None:
 
 
 async def ring(scene: Scene) -> None:
-    """Every machine reaches only its two neighbours; of three, who are neighbours anyway, two lose each other."""
+    """Connect each machine only to its two neighbors. With three machines, cut the link between two of them."""
     machines = _machines(scene)
     count = len(machines)
     if count == NODES_MIN:
@@ -93,7 +93,7 @@ async def ring(scene: Scene) -> None:
 
 
 async def bridge(scene: Scene) -> None:
-    """Two halves that only one machine reaches both of."""
+    """Partition the machines into two halves, with one machine that reaches both."""
     machines = _machines(scene)
     half = len(machines) // 2
     left, right = machines[:half], machines[half + 1 :]

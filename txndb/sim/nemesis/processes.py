@@ -1,4 +1,4 @@
-"""Faults of processes and whole machines: kills, power, pauses, and machines that lose what they had."""
+"""Faults of processes and whole machines: kills, power, pauses, and machines that lose their data."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _LOOKS_MAX: Final = 600
 _INSTALL_US: Final = 5_000_000
 """How long to wait for a snapshot."""
 _INSTALL_OPERATIONS: Final = 4
-"""Operations of the log's disk from a snapshot's arrival until it is installed, about."""
+"""The approximate number of log disk operations between a snapshot's arrival and its installation."""
 
 
 async def kill(scene: Scene) -> None:
@@ -25,7 +25,7 @@ async def kill(scene: Scene) -> None:
 
 
 async def kill_leader(scene: Scene) -> None:
-    """kill -9 of the process that leads most."""
+    """kill -9 of the process that leads the most ranges."""
     await _killed(scene, scene.busiest())
 
 
@@ -59,7 +59,7 @@ async def pause(scene: Scene) -> None:
 
 
 async def pause_leader(scene: Scene) -> None:
-    """SIGSTOP and SIGCONT of the process that leads most: it wakes up and believes that it still does."""
+    """SIGSTOP and SIGCONT of the process that leads the most ranges. It resumes believing that it still leads."""
     await _paused(scene, scene.busiest())
 
 
@@ -102,7 +102,7 @@ async def power_in_io(scene: Scene) -> None:
 
 
 async def _power_lost_within(scene: Scene, host: SimHost, operations: int) -> None:
-    """Power is lost in the middle of one of the next so many operations of the log's disk."""
+    """Lose power during one of the next `operations` operations of the log's disk."""
     host.disk.crash_at_operation = host.disk.operations + 1 + scene.rng.randrange(operations)
     for _ in range(100):
         await scene.wait(50_000)
@@ -126,8 +126,8 @@ async def power_torn(scene: Scene) -> None:
 
 
 async def power_in_install(scene: Scene) -> None:
-    """A machine is cut off until the others' logs begin after what it has. The node that is sent a snapshot next loses
-    power while it is installed: the engine may hold it already, and the log still what was before (rule P4)."""
+    """Isolate a machine until the others have truncated the entries that it needs. The next node to receive a snapshot
+    loses power while installing it, so its engine may hold the snapshot while its log is still old (rule P4)."""
     await links.cut_off(scene, scene.any_host())
     end_us = scene.loop.now_us + _INSTALL_US
     while scene.loop.now_us < end_us:
@@ -141,7 +141,7 @@ async def power_in_install(scene: Scene) -> None:
 
 
 async def lose(scene: Scene) -> None:
-    """A machine burns down. It never returns, or comes back empty, and then only under a new node id (rule P7)."""
+    """A machine is destroyed. It never returns, or comes back empty, and then only under a new node id (rule P7)."""
     host = scene.victim()
     host.power_off()
     scene.note(f"n{host.machine} is lost with all its data")
@@ -174,8 +174,8 @@ async def half_lost(scene: Scene) -> None:
 async def clone(scene: Scene) -> None:
     """An old copy of a data directory is started beside the node it was taken from: it must be refused (rule P7).
 
-    In between the original may have been started again. While the original itself is down or paused nobody could tell,
-    so then the copy is taken away.
+    The original may have been restarted in between. While the original is down or paused the copy cannot be detected,
+    so the copy is then removed.
     """
     host = scene.any_host()
     if not host.ready or host.bereft or host.copies:
@@ -192,7 +192,7 @@ async def clone(scene: Scene) -> None:
     if not _present(host):
         return
     scene.note(f"the copy of n{host.machine} is started beside it")
-    scene.network.keeps_calls = True  # only the original can tell it: where that answer is lost, nobody does
+    scene.network.keeps_calls = True  # only the original's reply exposes the copy, so it must not be lost
     try:
         copy.start()
         for _ in range(_LOOKS_MAX):

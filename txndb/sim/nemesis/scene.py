@@ -1,6 +1,6 @@
-"""What a fault acts upon: the machines, the network, the options, the story, and the fault's own chance.
+"""What a fault acts upon: the machines, the network, the options, the trace, and the fault's own random stream.
 
-Invariant: at most one machine of a run loses synced data, for a second one could take the quorum of a range that is
+Invariant: at most one machine of a run loses synced data, because a second one could take the quorum of a range that is
 not repaired yet. `victim` hands that machine out, once.
 """
 
@@ -34,23 +34,23 @@ class Scene:
         return Scene(self.loop, self.hosts, self.network, self.options, rng)
 
     def note(self, text: str) -> None:
-        """One line of the story."""
+        """Add a line to the run's story."""
         self.trace.note(self.loop.now_us, f"fault: {text}")
 
     async def wait(self, mean_us: int) -> None:
-        """A drawn time around a mean."""
+        """Wait a random time around a mean."""
         await asyncio.sleep((0.1 + 1.8 * self.rng.random()) * mean_us / 1e6)
 
     async def lasts(self) -> None:
-        """As long as a fault lasts in this run."""
+        """Wait for the duration of a fault in this run."""
         await self.wait(self.options.fault_lasts_us)
 
     def any_host(self) -> SimHost:
-        """Any machine."""
+        """Return a random machine."""
         return self.rng.choice(self.hosts)
 
     def leader(self) -> SimHost:
-        """The machine that leads range 1; any other one while nobody does."""
+        """Return the machine that leads range 1, or a random one if there is no leader."""
         for host in self.hosts:
             if host.ready and host.brain is not None and 1 in host.brain.leads():
                 return host
@@ -68,12 +68,12 @@ class Scene:
         return any(host.bereft for host in self.hosts)
 
     def victim(self) -> SimHost:
-        """A machine that may lose synced data from now on; the only one of the run."""
+        """Choose the only machine of the run that may lose synced data."""
         assert not self.has_victim()
         chosen = self.any_host()
         chosen.bereft = True
-        # Where clocks break their bound E may be about to be raised, which takes every member: a machine that comes
-        # back as another one would not be admitted (docs/known-limits.md).
+        # If clocks break their bound, E may be about to be raised, which needs every member. A machine that returns as
+        # a new node would then not be admitted (docs/known-limits.md).
         chosen.gone_for_good = self.rng.random() < 0.4 or not self.options.real_time_holds
         return chosen
 

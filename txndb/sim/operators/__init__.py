@@ -1,1 +1,1 @@
-"""Who does things to a simulated cluster besides its clients: operators, schema changes, reads of the past."""
+"""Actors on a simulated cluster other than its clients: operators, schema changes and historical reads."""

@@ -1,4 +1,4 @@
-"""Backups under traffic and faults: restored to a moment, the tables are what a read of that moment gave."""
+"""Backups under traffic and faults: tables restored to a timestamp must equal a read at that timestamp."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _GATEWAYS_TRIED: Final = 10
 
 
 class BackupActor:
-    """One chain and one copy of the database an act; each statement at whatever gateway."""
+    """Each action takes one backup chain and restores one copy of the database, through random gateways."""
 
     def __init__(self, hosts: list[SimHost], trace: Trace, problem: Callable[[str], None]) -> None:
         self._hosts = hosts
@@ -29,7 +29,7 @@ class BackupActor:
         self._problem = problem
         self._acts = 0
         self._taken: tuple[str, str, dict[str, list[Any]]] | None = None
-        """The last chain that was not compared yet: its location, a moment that it covers, and the tables then."""
+        """The last backup chain not yet compared: its location, a timestamp that it covers, and the tables then."""
 
     async def act(self, rng: Random) -> None:
         self._acts += 1
@@ -57,7 +57,7 @@ class BackupActor:
         self._taken = None
 
     async def check(self) -> None:
-        """At rest: restore what faults have kept from it."""
+        """Restore and compare, on the idle cluster, a backup whose restore the faults prevented."""
         try:
             if self._taken is not None:
                 await self._compare(Random(0), "copy_at_rest", *self._taken)
@@ -76,7 +76,7 @@ class BackupActor:
                 self._problem(f"{table} {then} was {expected.get(table)}, restored {found.get(table)}"[:1000])
 
     async def _run(self, rng: Random, sql: str, database: str = "defaultdb") -> dict[str, list[Any]]:
-        """A statement; if it begins a transaction, all tables as that sees them."""
+        """Run a statement. If it begins a transaction, return all tables as that transaction sees them."""
         for _ in range(_GATEWAYS_TRIED):
             with suppress(ConnectionLostError):
                 return await self._at_one(rng, sql, database)

@@ -1,6 +1,6 @@
-"""A cluster that never keeps its shape: nodes join, drain and leave, replicas move, ranges are cut and merged again.
+"""Constant cluster churn: nodes join, drain and leave, replicas move, and ranges split and merge.
 
-Each act only asks a node for something, as an operator would; the cluster does the rest by itself, among all faults.
+Each action only makes a request to a node, as an operator would. The cluster does the rest, under all faults.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ WISH_S: Final = 2.0
 
 
 class Churn:
-    """Acts until cancelled. `add_host` puts another machine into the world."""
+    """Runs churn actions until cancelled. `add_host` adds a machine to the world."""
 
     def __init__(
         self, hosts: list[SimHost], schedule: Schedule, trace: Trace, add_host: Callable[[], None]
@@ -40,7 +40,7 @@ class Churn:
         self._add_host = add_host
 
     async def run(self) -> None:
-        """One act after another; none is waited for."""
+        """Start actions on schedule, without waiting for them."""
         while True:
             act = await self._schedule.next()
             rng = self._schedule.chance(act)
@@ -55,12 +55,12 @@ class Churn:
 
 
 async def _attempt(act: Callable[[Node, Random], Awaitable[None]], node: Node, rng: Random) -> None:
-    with suppress(TxndbError):  # as anything that is asked of a cluster among faults, it may fail
+    with suppress(TxndbError):  # any request may fail under faults
         await act(node, rng)
 
 
 async def move(node: Node, rng: Random) -> None:
-    """A range goes to other nodes."""
+    """Move a range to other nodes."""
     leaders, members = list(node.store.leaders()), [member.node for member in node.all_members()]
     if leaders:
         replica, wishes = rng.choice(leaders), node.placement.replicate_queue.wishes
@@ -73,7 +73,7 @@ async def move(node: Node, rng: Random) -> None:
 
 
 async def merge(node: Node, rng: Random) -> None:
-    """Return a range boundary that may be removed again: an existing one, or a new one."""
+    """Make an existing range boundary mergeable, or split at a new mergeable one."""
     ranges = node.cache.descriptors()
     fixed = [one.start for one in ranges if one.start and not one.loose]
     if fixed and rng.random() < 0.5:
@@ -86,7 +86,7 @@ async def merge(node: Node, rng: Random) -> None:
 
 
 async def decommission(node: Node, rng: Random) -> None:
-    """A member is to leave, or to lead nothing, and may be called back."""
+    """Decommission or drain a member, and sometimes recommission it."""
     decommissioner, member = node.placement.decommissioner, rng.choice(node.all_members()).node
     leaves = rng.random() < 0.7
     await (decommissioner.decommission if leaves else decommissioner.drain)(member)
@@ -96,7 +96,7 @@ async def decommission(node: Node, rng: Random) -> None:
 
 
 async def zone(node: Node, rng: Random) -> None:
-    """Ranges get more replicas, or fewer."""
+    """Change the default number of replicas."""
     default = Zone(num_replicas=rng.choice((3, 3, 4, 5)))
     await node.placement.keeper.change(lambda policy: replace(policy, default=default))
 

@@ -46,7 +46,7 @@ class _Acknowledged(NamedTuple):
 
 
 class Feed:
-    """The operator's acts `copy` and `stale_read`."""
+    """The operator actions `copy` and `stale_read`."""
 
     def __init__(
         self, hosts: list[SimHost], options: WorldOptions, trace: Trace, problem: Callable[[str], None]

@@ -1,13 +1,13 @@
-"""The operator: what people do to a running database, drawn from the seed, while the nemesis does its own.
+"""The operator: random administrative actions on a running database, concurrent with the nemesis.
 
-Ranges are split at random keys, leases are transferred, nodes are restarted gracefully: hand over, hang up, close,
-start – sometimes with the power lost right after the close, which must have left nothing to lose. Tables of whatever
-workload runs get and lose indexes and columns (`txndb.sim.operators.schemaactor`), two people change one table while
-the gateway of one of them sleeps (`txndb.sim.operators.schemarace`), and the past is read again and again while
-versions are collected (`txndb.sim.operators.pastreader`). Rows are loaded, announced and read with bounded staleness
-(`txndb.sim.operators.feed`), and nodes of an earlier cluster version are upgraded one by one.
+It splits ranges at random keys, transfers leases, and restarts nodes gracefully, sometimes with a power loss right
+after the close, which must lose nothing. It adds and drops indexes and columns on any workload's tables
+(`txndb.sim.operators.schemaactor`), races two changes of one table while one gateway is away
+(`txndb.sim.operators.schemarace`), and repeats historical reads during garbage collection
+(`txndb.sim.operators.pastreader`). It loads and announces rows and reads them with bounded staleness
+(`txndb.sim.operators.feed`), and upgrades nodes of an earlier cluster version one by one.
 
-It has a schedule of its own, so that with or without it the nemesis draws the same.
+It has its own schedule, so that the nemesis draws the same faults with or without it.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ SPLIT_CLIENT, SCHEMA_CLIENT, PAST_CLIENT = 20_000, 30_000, 40_000
 
 
 class Operator:
-    """Acts until cancelled."""
+    """Runs operator actions until cancelled."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class Operator:
         }
 
     async def set_up(self, client: Client) -> None:
-        """Create what the acts need, before the faults begin."""
+        """Create what the actions need, before the faults begin."""
         if self._feed is not None:
             await self._feed.set_up(client)
 
@@ -107,13 +107,13 @@ class Operator:
                 task.cancel()
 
     async def finish(self) -> None:
-        """What is still under way has ended, and raised what it had to raise."""
+        """Wait for the running actions, and raise their errors."""
         for done in await asyncio.gather(*self._busy.values(), return_exceptions=True):
             if isinstance(done, Exception):
                 raise done
 
     async def check(self, client: Client) -> list[str]:
-        """What is wrong, on a cluster at rest, with what was done here."""
+        """Return the problems with the results of the operator's actions, once the cluster is idle."""
         await self._backups.check()
         if self._feed is not None:
             await self._feed.check(client)
@@ -138,7 +138,7 @@ class Operator:
             client.close()
 
     async def _split_at_work(self, kind: str, rng: Random) -> None:
-        """A split where chance hardly puts one (`txndb.sim.machine.cuts`)."""
+        """Split at a key that a random split would hardly hit (`txndb.sim.machine.cuts`)."""
         host = rng.choice(self._hosts)
         if (
             self._splits < SPLITS_MAX

@@ -1,8 +1,8 @@
-"""Reads of the past, racing garbage collection: what was true at a time never changes.
+"""Historical reads that race garbage collection: the data at a timestamp never changes.
 
-A table is read AS OF a moment, and later again, through whatever gateway: the answers must be equal, or the later one
-the error that versions of that age are collected (rule S1). The simulated database keeps versions for seconds only, so
-that collection, splits, new leaders and changes of the schema all come in between.
+A table is read AS OF a timestamp, and later again through any gateway. The results must be equal, or the later read
+must fail because the versions were collected (rule S1). The simulated database retains versions for only seconds, so
+garbage collection, splits, leader changes and schema changes all happen in between.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _REPEATS: Final = 6
 
 
 class PastReader:
-    """Reads a moment several times, one moment an act."""
+    """Each action reads at one timestamp several times."""
 
     def __init__(
         self, client: Callable[[int], Client], number: int, trace: Trace, problem: Callable[[str], None]

@@ -1,9 +1,8 @@
 """DDL racing DML: the tables of any workload get and lose indexes, columns, triggers and views while it runs.
 
-Names of its own (`extra_…`) keep it apart from what the workload makes; its columns come last, have defaults, and are
-seen by nobody who names the columns he wants. What statements answer is of no interest here: that the history stays
-right although the plans and the rows change is the test. At rest `check` compares what the indexes that are left
-answer with what their tables hold.
+Its objects have their own names (`extra_…`), apart from the workload's. Its columns come last, have defaults, and are
+invisible to queries that name their columns. The results of its statements do not matter: the test is that the history
+stays valid while plans and rows change. On the idle cluster, `check` compares the remaining indexes with their tables.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ _OBJECTS_SHARE: Final = 0.4
 
 
 class SchemaActor:
-    """Changes the schema, one statement an act."""
+    """Changes the schema, with one statement per action."""
 
     def __init__(
         self, client: Callable[[int], Client], number: int, trace: Trace, problem: Callable[[str], None]
@@ -60,7 +59,7 @@ class SchemaActor:
         self._acts = 0
 
     async def act(self, rng: Random) -> None:
-        """One change, drawn from what there is."""
+        """Make one random change to the existing tables."""
         self._acts += 1
         client = self._client(self._number + self._acts)
         try:
@@ -95,7 +94,7 @@ class SchemaActor:
         return f"ALTER TABLE {table} DROP COLUMN {rng.choice(extra)}"
 
     async def check(self, client: Client) -> list[str]:
-        """Every value that a read of the whole rows finds is found through the index on it, as often and no oftener."""
+        """Check that an index finds each value exactly as often as a full scan does."""
         problems: list[str] = []
         columns = [tuple(row) for row in (await client.single(_COLUMNS)).rows]
         indexes = {name for (name,) in (await client.single(_INDEXES)).rows}

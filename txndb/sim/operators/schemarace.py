@@ -1,12 +1,12 @@
-"""Two changes of one table at once, from two gateways, one of which is away in between: neither undoes the other.
+"""Two concurrent changes of one table from two gateways, one of which is away meanwhile. Neither may undo the other.
 
-While all nodes reach each other, a DDL that commits finds the others: it wounds those that are younger and waits for
-those that are older (rule D2). Only a node that is away past the end of its catalog lease, paused or cut off, is
-waited for no longer. Its own DDL, bound against what the catalog was, goes on as if nothing had happened, and must
-notice (rule D2); so must its lease, which is taken anew for another version than the one its users have (rule D3).
+While all nodes are connected, a committing DDL wounds younger transactions and waits for older ones (rule D2). It stops
+waiting only for a node that is paused or partitioned past the end of its catalog lease. That node's own DDL, bound
+against the old catalog, then continues and must notice the change (rule D2). So must its lease, which is reacquired for
+a version other than the one that its users have (rule D3).
 
-Columns of its own (`raced_…`) are added and never dropped: at rest, `check` asks for each that was acknowledged, and
-for none that was refused.
+It adds its own columns (`raced_…`) and never drops them. On the idle cluster, `check` requires each acknowledged column
+to exist, and no refused one.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ _COLUMNS: Final = (
     "WHERE column_name LIKE 'raced%' ORDER BY table_name, column_name"
 )
 _HOSTS_MIN: Final = 3
-"""With fewer, one that is away takes the quorum along."""
+"""With fewer hosts, the absence of one loses the quorum."""
 _TIMEOUT_US: Final = 30_000_000
 _RETRY_S: Final = 0.02
 LEASES: Final = 2.0
-"""A gateway is away until the other change is there, but no longer than so many lengths of a lease."""
+"""A gateway stays away until the other change commits, but for at most this many lease durations."""
 
 
 class SchemaRace:
-    """Lets two changes race, one pair an act."""
+    """Each action races one pair of schema changes."""
 
     def __init__(self, hosts: list[SimHost], trace: Trace, problem: Callable[[str], None]) -> None:
         self._hosts = hosts
@@ -50,7 +50,7 @@ class SchemaRace:
         """(table, column) -> whether it was added; None: unknown."""
 
     async def act(self, rng: Random) -> None:
-        """One race."""
+        """Run one race."""
         ready = [host for host in self._hosts if host.ready and not host.lost]
         if len(ready) < _HOSTS_MIN:
             return
@@ -114,7 +114,7 @@ class SchemaRace:
             self._trace.counts["race_undecided"] += 1
 
     async def _commit(self, column: tuple[str, str], connection: SimConnection, sql: str) -> None:
-        """Send what commits a column, and remember whether it did; a statement alone is sent until it does not lose."""
+        """Send the statement that commits a column, and record the outcome. An autocommit statement is retried."""
         self._added[column] = None
         while True:
             try:

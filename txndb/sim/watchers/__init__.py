@@ -1,1 +1,1 @@
-"""What must hold all the time, watched while a simulated cluster runs."""
+"""Invariants that are checked continuously while a simulated cluster runs."""

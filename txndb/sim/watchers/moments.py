@@ -1,4 +1,4 @@
-"""Moments that faults wait for: to look for them every few microseconds would cost more than all the rest of a run."""
+"""Events that faults wait for. Polling for them every few microseconds would cost more than the rest of a run."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ class Moment:
         self._waiting: list[asyncio.Future[None]] = []
 
     def has_come(self) -> None:
-        """It happens now."""
+        """Signal the event to its waiters."""
         for future in self._waiting:
             if not future.done():
                 future.set_result(None)
 
     async def wait(self, timeout_s: float) -> None:
-        """Return when it happens next, or after so long."""
+        """Wait for the next occurrence, or for the timeout."""
         loop = asyncio.get_running_loop()
         future = loop.create_future()
         timer = loop.call_later(timeout_s, _end, future)
@@ -37,8 +37,8 @@ class Moment:
 
 
 class Looks:
-    """When to look for something that lasts: every so often, but for the times at which it cannot have come because a
-    moment has not. What has other reasons, such as a start, is seen a little later."""
+    """A polling schedule for a lasting condition. It polls at fixed intervals, but skips those in which the triggering
+    event has not occurred. A condition with another cause, such as a node's start, is seen a little later."""
 
     def __init__(self, moment: Moment, every_us: int, longest_us: int) -> None:
         self._moment = moment
@@ -48,15 +48,15 @@ class Looks:
 
     @property
     def waited_us(self) -> int:
-        """Since the first look."""
+        """The time since the first poll."""
         return _now_us() - self._began_us
 
     def are_over(self) -> bool:
-        """Whether it takes too long."""
+        """Return whether the time limit has passed."""
         return self.waited_us >= self._longest_us
 
     async def wait(self) -> None:
-        """Until the next look."""
+        """Wait until the next poll."""
         await self._moment.wait(_RECHECK_S)
         await asyncio.sleep(-self.waited_us % self._every_us / 1e6)
 
@@ -66,12 +66,12 @@ def _now_us() -> int:
 
 
 class Moments(msgspec.Struct, frozen=True):
-    """Those of one world."""
+    """The events of one world."""
 
     elected: Moment = msgspec.field(default_factory=Moment)
     """A replica has been elected, or told to take over."""
     locked: defaultdict[str, Moment] = msgspec.field(default_factory=lambda: defaultdict(Moment))
-    """By node, as the story calls it: locks or prepared transactions of a leaseholder there may have changed."""
+    """By node name, the event that a leaseholder's locks or prepared transactions may have changed."""
     snapshot: Moment = msgspec.field(default_factory=Moment)
     """All of a snapshot has arrived at a replica."""
 

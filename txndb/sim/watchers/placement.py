@@ -1,4 +1,4 @@
-"""What must hold of who holds a range: at each step of a replica, and of a cluster that has come to rest."""
+"""Invariants of replica placement, checked at each step of a replica and on an idle cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from txndb.ranges.replica import Replica
 
 
 def judge_change(raft: Raft, before: Config) -> Iterator[str]:
-    """A leader has proposed its present configuration (G4, G10)."""
+    """Check the configuration that a leader has just proposed (G4, G10)."""
     voters = raft.config.voters
     for peer in raft.status().peers if raft.config.outgoing else ():
         if peer.replica in voters and peer.replica not in before.voters and not peer.match:
@@ -25,7 +25,7 @@ def judge_change(raft: Raft, before: Config) -> Iterator[str]:
 
 
 def judge_commit(raft: Raft, entries: Sequence[Entry]) -> Iterator[str]:
-    """A leader applies its own joint configuration: most of the outgoing voters have it too (G1)."""
+    """Check that a joint configuration that its leader applies is held by most of the outgoing voters (G1)."""
     for entry in entries if raft.config.outgoing and raft.role is Role.LEADER else ():
         if entry.kind == KIND_CONFIG and entry.term == raft.term and Config.decode(entry.data) == raft.config:
             holders = {raft.id, *(peer.replica for peer in raft.status().peers if peer.match >= entry.index)}
@@ -40,7 +40,7 @@ class ClosedReads:
         self._answers: list[tuple[api.SnapshotGet, api.Response]] = []
 
     def judge(self, replica: Replica) -> Iterator[str]:
-        """After entries have applied."""
+        """Check the earlier answers after entries were applied, and record new ones."""
         for request, answer in self._answers:
             if replica.read_closed(request) not in (None, answer):
                 yield f"has written at or below {request.at}, where it would have answered"
@@ -53,7 +53,7 @@ class ClosedReads:
 
 
 def misplaced(nodes: list[Node], *, repairs: bool) -> str:
-    """What the running nodes have yet to do about their replicas; `repairs`: lost ones are replaced soon."""
+    """Describe any replica placement work left. With `repairs`, lost replicas must have been replaced."""
     ranges = sorted({one for node in nodes for one in node.store.descriptors()}, key=lambda one: one.start)
     if not cover_all(ranges):
         return f"the ranges held do not cover each key once: {[(one.range_id, one.generation) for one in ranges]}"

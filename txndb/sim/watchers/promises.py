@@ -1,21 +1,21 @@
-"""What leaseholders promise, watched over all machines of a world while it runs.
+"""The guarantees ("promises") of leaseholders, checked across all machines of a running world.
 
-A stale read or a rewritten past becomes visible to clients only where three or four things coincide. What makes it
-possible is visible at once to somebody who sees every leaseholder's every answer: the answer of a leader that another
-one has already succeeded, a new leader that may write below what an old one has shown, a bound below a read. So each
-replica of a simulated node is a `WatchedReplica`, which tells a world's `Promises` what its leaseholder does.
+Clients see a stale read or a rewritten past only when three or four things coincide. An observer of every leaseholder's
+answers sees the cause at once: an answer from a deposed leader, a new leader that may write below what an old one has
+returned, or a bound below a read. So each replica of a simulated node is a `WatchedReplica`, which reports its
+leaseholder's actions to the world's `Promises`.
 
-The promises, of one range:
+The promises for each range:
 
 1. Answers to reads come in order of terms: none is fixed in a term after one of a later term (rules L2, L3, L4).
-2. `read_ts` never falls, whoever leads and whatever half a split made of it: whoever reads or commits does so no lower
-   than anybody read before (rules L1, L4, R1). With clocks beyond E this is what is lost (rule T5).
+2. `read_ts` never falls, across leader changes and splits: no read or commit is below an earlier read (rules L1, L4,
+   R1). This is the promise that clocks beyond E break (rule T5).
 3. A bound that is proposed lies above all that was read (promise 2) and above all that has applied here (rules M3, T5).
 4. No timestamp is used that lies above the leaseholder's own `latest` (rule T2).
 5. What was read or validated at a timestamp counts as read there: `read_ts` is not below it (rules S1, M4).
 6. The right half of a split knows of every version it has: its `max_applied_ts` is that of the left (rule T4).
 
-It decides nothing and changes nothing: a run is the same with and without it.
+The watcher has no effect on a run.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
 
 
 class Promises:
-    """What was promised in one world, over restarts and changes of leaders."""
+    """The promises made in one world, across restarts and leader changes."""
 
     def __init__(self, problem: Callable[[str], None], *, clocks_hold: bool) -> None:
-        """`problem` is told what is wrong; `clocks_hold`: no clock is ever off by more than E."""
+        """`problem` receives each violation. `clocks_hold` means that no clock is ever off by more than E."""
         self._problem = problem
         self._clocks_hold = clocks_hold
         self._terms: dict[RangeId, tuple[int, str]] = {}
@@ -65,14 +65,14 @@ class Promises:
             )
         self._terms[range_id] = (holder.term, name)
         self._keeps_read_ts(name, holder)
-        # No more than `latest` was used (rule T2): a new leader's `read_ts` begins above what anybody can have read.
+        # No more than `latest` was used (rule T2): a new leader's `read_ts` begins above every possible read.
         read = min(holder.read_ts, holder.clock.latest())
         if read > self._read_ts.get(range_id, 0):
             self._read_ts[range_id] = read
 
     def on_bound(self, name: str, holder: Leaseholder, bound: Timestamp) -> None:
-        """A bound is being fixed by its proposal (promise 3). What is proposed by a leader that has been succeeded, and
-        does not know yet, never commits: its successor was elected without it."""
+        """Check a proposed bound (promise 3). A proposal from a leader that is deposed but does not know it yet never
+        commits, because its successor was elected without it."""
         if holder.term >= self._terms.get(holder.state.range_id, (0, ""))[0]:
             self._keeps_read_ts(name, holder)
         highest = max(holder.read_ts, holder.state.max_applied_ts)
@@ -101,7 +101,7 @@ class Promises:
     def on_split(
         self, name: str, left: RangeId, right: RangeId, known: Timestamp, applied: Timestamp
     ) -> None:
-        """A split applied: the right half knows of `applied`, and the left knew of `known` before (promise 6)."""
+        """Check a split: the right half's `applied` must not be below the left half's earlier `known` (promise 6)."""
         if applied < known:
             self._problem(
                 f"promises: range {right} begins on {name} with versions up to {applied}; range {left} had {known}"
@@ -109,13 +109,13 @@ class Promises:
         self._read_ts.setdefault(right, self._read_ts.get(left, Timestamp(0)))
 
     def on_merge(self, left: RangeId, right: RangeId) -> None:
-        """What was read in the right counts as read in the left (promise 2)."""
+        """Carry the right range's reads over to the left one (promise 2)."""
         self._read_ts[left] = max(
             self._read_ts.get(left, Timestamp(0)), self._read_ts.pop(right, Timestamp(0))
         )
 
     def on_placement(self, name: str, range_id: RangeId, findings: Iterable[str]) -> None:
-        """What `txndb.sim.watchers.placement` has found."""
+        """Report the findings of `txndb.sim.watchers.placement`."""
         for finding in findings:
             self._problem(f"placement: {name}, in range {range_id}, {finding}")
 
@@ -129,7 +129,7 @@ class Promises:
 
 
 class WatchedOutbox(list[Output]):
-    """An outbox that shows what is put into it, at that moment."""
+    """An outbox that reports each output as it is added."""
 
     def __init__(self, on_output: Callable[[Output], None]) -> None:
         super().__init__()
@@ -141,10 +141,10 @@ class WatchedOutbox(list[Output]):
 
 
 class WatchedReplica(Replica):
-    """A replica that tells what its leaseholder promises, and when the moments come that faults wait for.
+    """A replica that reports its leaseholder's promises and signals the events that faults wait for.
 
-    It validates itself only if it may have changed since the last time: whatever changes a replica asks it for its Raft
-    machine or its leaseholder first. To validate all replicas after every event took a sixth of a run.
+    It validates itself only if it may have changed: any change first accesses its Raft machine or its leaseholder.
+    Validating all replicas after every event would take a sixth of a run.
     """
 
     touched = True
@@ -160,7 +160,7 @@ class WatchedReplica(Replica):
         self._known = Timestamp(0)
         """`max_applied_ts` before the entries that are being applied."""
         self._sound: tuple[RangeState | None, int] = (None, 0)
-        """The state that was validated last, and its applied index then: it changes by what is applied only."""
+        """The state that was last validated, and its applied index then. Only applying entries changes it."""
 
     @property
     def raft(self) -> Raft:
@@ -221,7 +221,7 @@ class WatchedReplica(Replica):
         if holder is not None and isinstance(command, fixing) and not staged:
             at = command.bound if isinstance(command, PrepareCommand | BoundCommand) else command.at
             self._promises.on_use(self._name, holder, at)
-            # A decision's timestamp is the gateway's, and so is that of versions which nobody can read yet.
+            # A decision's timestamp is the gateway's, and so is that of versions that are not yet readable.
             unseen = isinstance(command, IngestCommand) and command.versions
             if not isinstance(command, DecideCommand) and not unseen:
                 self._promises.on_bound(self._name, holder, at)
@@ -239,7 +239,7 @@ class WatchedReplica(Replica):
         return response
 
     def on_output(self, output: Output) -> None:
-        """The replica wants something done: an answer to a read is a promise."""
+        """Inspect an output of the replica. An answer to a read is a promise."""
         if isinstance(output, MergeApplied):
             self._promises.on_merge(self.range_id, output.right.range_id)
         if isinstance(output, Answer) and isinstance(output.response, api.Values | api.Rows):
