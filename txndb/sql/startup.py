@@ -11,6 +11,7 @@ from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.dispatch import UtilityStatements
+from txndb.sql.executor.routine_runtime import RoutineRuntime
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.block import reading
 from txndb.sql.session.context import SessionContext
@@ -43,7 +44,8 @@ async def open_session(
     _apply_defaults(context.settings, role, found, options or {})
     context.take_settings()
     session = Session(context, UtilityStatements())
-    session.env.routines = Routines(session)
+    routines: RoutineRuntime = Routines(session)
+    session.env.routines = routines
     if found.id not in services.swept:
         services.swept.add(found.id)
         try:

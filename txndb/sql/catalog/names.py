@@ -113,7 +113,7 @@ class CatalogNames:
                 if len(stored) > 1 and kind == "regproc":
                     raise sql_error("42725", f'more than one function named "{name}"')
                 return stored[0].id
-        source = self.context.virtual.names if self.context.virtual is not None else None
+        source = self.context.virtual.names
         if source is not None:
             return int(source.oid_of(kind, name))
         raise self._no_function(name)
@@ -188,7 +188,7 @@ class CatalogNames:
         parts = split_name(text)
         schemas = (parts[-2],) if len(parts) > 1 else ("pg_catalog", *context.info.search_path)
         for schema in schemas:
-            virtual = context.virtual.find(schema, parts[-1]) if context.virtual is not None else None
+            virtual = context.virtual.find(schema, parts[-1])
             if virtual is not None:
                 return int(virtual.oid)
             found = context.catalog.schema(schema, context.info.database_id)
@@ -208,7 +208,7 @@ class CatalogNames:
         return CatalogNames(context)._name_of(kind, oid)
 
     def _name_of(self, kind: str, oid: int) -> str | None:
-        source = self.context.virtual.names if self.context.virtual is not None else None
+        source = self.context.virtual.names
         if source is not None and kind in ("regclass", "regproc", "regprocedure"):
             found_name: str | None = source.name_of(self.context, kind, oid)
             return found_name
@@ -240,9 +240,8 @@ class CatalogNames:
             for index in (table.primary, *table.indexes):
                 if index.id == oid:
                     return quote_identifier(index.name)
-        if self.context.virtual is not None:
-            for virtual in self.context.virtual.tables():
-                if virtual.oid == oid:
-                    prefix = "" if virtual.schema == "pg_catalog" else f"{virtual.schema}."
-                    return f"{prefix}{virtual.name}"
+        for virtual in self.context.virtual.tables():
+            if virtual.oid == oid:
+                prefix = "" if virtual.schema == "pg_catalog" else f"{virtual.schema}."
+                return f"{prefix}{virtual.name}"
         return None

@@ -7,17 +7,21 @@ and what the session knows; nothing is read from storage.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, Final, Protocol
+from contextlib import AbstractContextManager
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
 from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import USAGE, Owned
 from txndb.sql.catalog.activity import ClusterActivity, CopyProgress, IndexProgress
-from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
+from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, SequenceDesc
+from txndb.sql.catalog.leases import CatalogLease
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse.keywords import words
+from txndb.sql.types.context import EvalContext
+from txndb.txn.api import Txn
 
 
 class SessionParameters(Protocol):
@@ -31,6 +35,71 @@ class SessionParameters(Protocol):
 
     def set_config(self, name: str, value: str | None, local: bool) -> str:
         """SET [LOCAL]; the new value."""
+
+
+class NotifyInbox(Protocol):
+    """A session's LISTEN and NOTIFY state. See `session.notifications.Inbox`."""
+
+    channels: dict[str, None]
+
+    def notify(self, channel: str, payload: str) -> None: ...
+
+
+class SessionLocks(Protocol):
+    """A session's advisory locks. See `session.advisory.held.AdvisoryLocks`."""
+
+    warn: Callable[[str], None]
+
+    async def serve(self, call: Any) -> bool: ...
+    async def free_all(self) -> str: ...
+
+
+class ClusterSessions(Protocol):
+    """The sessions of all nodes. See `session.registry`."""
+
+    async def survey(self) -> ClusterActivity: ...
+    async def signal(self, process_id: int, *, terminate: bool) -> bool: ...
+
+
+class RoleSwitcher(Protocol):
+    """The means to change a session's current user for a while. See `session.identity.Identity`."""
+
+    def acting_as(self, catalog: Catalog | None, role_id: int) -> AbstractContextManager[None]: ...
+
+
+class SequenceAccess(Protocol):
+    """A session's access to sequences. See `executor.sequences.SequenceState`."""
+
+    def next_rowid(self, floor: int = 0) -> int: ...
+    def nextval(self, sequence: SequenceDesc) -> int: ...
+    async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]: ...
+
+
+class EndsWithTransaction(Protocol):
+    """The advisory locks that a transaction holds until it ends."""
+
+    def mark(self) -> int:
+        """Return a savepoint mark for the locks."""
+
+    def rollback_to(self, mark: int) -> Awaitable[Any] | None:
+        """Release the locks taken since the mark. Returns what to await until other sessions can have them."""
+
+    def end_transaction(self) -> Awaitable[Any] | None:
+        """Release all of the transaction's locks. The result is as for `rollback_to`."""
+
+
+class RunningTransaction(Protocol):
+    """The transaction of the running statement. See `session.block.Block`."""
+
+    txn: Txn | None
+    base: Catalog | None
+    lease: CatalogLease | None
+    locks: EndsWithTransaction | None
+    uses_sequences: bool
+
+
+_SET_BY_SESSION: Final[Any] = None
+"""The default of the fields that a session fills in before it runs any statement."""
 
 
 class SessionInfo(msgspec.Struct):
@@ -48,18 +117,14 @@ class SessionInfo(msgspec.Struct):
     temporary: str = ""
     """The schema of its temporary tables, once it has some."""
     parameters: SessionParameters | None = None
-    inbox: Any = None
-    """What it listens to (`session.notifications`)."""
-    locks: Any = None
-    """Its advisory locks (`session.advisory`)."""
+    inbox: NotifyInbox = _SET_BY_SESSION
+    locks: SessionLocks = _SET_BY_SESSION
     prepared: Callable[[], Iterable[tuple[str, str, int, list[int], bool]]] | None = None
     """Its prepared statements: name, text, time, types of the parameters, whether PREPARE made it."""
     cursors: Callable[[], Iterable[tuple[str, str, bool, bool, bool, int]]] = tuple
     """Its cursors and portals, as pg_cursors shows them."""
-    running: Any = None
-    """The transaction of the statement that runs."""
-    sessions: Any = None
-    """All sessions (`session.registry`)."""
+    running: RunningTransaction | None = None
+    sessions: ClusterSessions = _SET_BY_SESSION
     survey: ClusterActivity = msgspec.field(default_factory=ClusterActivity)
     """What they did when it last asked."""
     last_values: dict[int, int] = {}
@@ -74,8 +139,7 @@ class SessionInfo(msgspec.Struct):
     """False: a statement that policies would restrict is refused."""
     rights_key: str = ""
     """These three, for the keys of what is planned."""
-    identity: Any = None
-    """What changes them (`session.identity`)."""
+    identity: RoleSwitcher = _SET_BY_SESSION
 
     def authority(self, catalog: Catalog) -> AclChecker:
         """What the current user may."""
@@ -170,10 +234,8 @@ class CatalogContext(msgspec.Struct, eq=False):
 
     catalog: Catalog
     info: SessionInfo
-    sequences: Any = None
-    """The session's sequence state (`executor.sequences`)."""
-    virtual: Any = None
-    """The registry of virtual tables."""
+    sequences: SequenceAccess = _SET_BY_SESSION
+    virtual: VirtualSchemas = msgspec.field(default_factory=lambda: VirtualSchemas())
 
     def must_have(self, found: Owned, any_of: str) -> None:
         """A right that is asked for with every row: it is decided once for a catalogue."""
@@ -194,6 +256,11 @@ _OF_SESSION: Final = words(
     """current_database current_setting set_config version pg_backend_pid pg_notify pg_trigger_depth txid_current
     pg_current_xact_id pg_is_in_recovery follower_read_timestamp"""
 )
+
+
+def session_of(env: EvalContext) -> CatalogContext:
+    """Return the catalog context of the session that `env` belongs to."""
+    return cast(CatalogContext, env.session)
 
 
 class CatalogFunction(msgspec.Struct, frozen=True, eq=False):

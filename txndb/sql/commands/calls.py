@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, cast
 
 from txndb.errors import RetryError, TxndbError, sql_error
 from txndb.sql.parse.routinetree import CallProcedure, Do
@@ -23,7 +23,7 @@ async def run_routine(
     if block is not None:
         await session.runner.settle(block)
         return await _run(session, node, source, params, block, may_commit=False)
-    transactions, nesting = session.transactions, session.env.routines.nesting
+    transactions, nesting = session.transactions, cast(Routines, session.env.routines).nesting
     commits, notice_count, age = nesting.commits, len(session.notices), None
     for attempt in range(1, ATTEMPTS_MAX + 1):
         own = transactions.open_implicit(age)
@@ -57,7 +57,7 @@ async def _run(
     *,
     may_commit: bool,
 ) -> Result:
-    routines: Routines = session.env.routines
+    routines = cast(Routines, session.env.routines)
 
     async def work() -> Result:
         if isinstance(node, Do):

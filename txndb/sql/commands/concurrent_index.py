@@ -12,6 +12,7 @@ from txndb.sql.catalog.activity import IndexProgress
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.ddl.concurrent_index import IndexBackfill
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 
@@ -101,7 +102,7 @@ class ConcurrentIndexBuild:
     async def _step(self, block: Block) -> bool:
         c, backfill = await self._open(block)
         with c.maintaining(backfill.table):
-            self._progress.rows_done, done = await c.env.routines.entered(
+            self._progress.rows_done, done = await routines_of(c.env).entered(
                 c.x, partial(backfill.step, c, self._rows), None
             )
         return bool(done)

@@ -64,7 +64,7 @@ def follow_labels(c: DdlContext, before: Catalog) -> None:
         (relations_of(c.info.database_id),)
     )  # no text with the old label may commit meanwhile (D9)
     old, new = (
-        EvalContext(names=CatalogNames(CatalogContext(catalog, c.info, None, c.virtual)))
+        EvalContext(names=CatalogNames(CatalogContext(catalog, c.info, virtual=c.virtual)))
         for catalog in (before, c.catalog)
     )
     for kept in texts_with(c, before, ["'", "$"]):

@@ -21,6 +21,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import garbage_key, write_changes
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas
 from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import KV, Txn
 from txndb.versions import Since
@@ -78,7 +79,7 @@ class DdlContext:
         """Functions run as the table's owner; names mean what they mean to the current user."""
         shared, self.info = self.info, msgspec.structs.replace(self.info)
         try:
-            with self.env.routines.nesting.maintaining(self.catalog, table.owner_id):
+            with routines_of(self.env).nesting.maintaining(self.catalog, table.owner_id):
                 yield
         finally:
             self.info = shared

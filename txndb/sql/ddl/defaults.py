@@ -22,7 +22,7 @@ def sequences_of(column: ColumnDesc) -> set[str]:
 
 def must_name_relations(c: DdlContext, default: Expr) -> Expr:
     """42P01 where a sequence or table that a default names does not exist: it would fail at the first row."""
-    names = CatalogNames(CatalogContext(c.catalog, c.info, None, c.virtual))
+    names = CatalogNames(CatalogContext(c.catalog, c.info, virtual=c.virtual))
     for node in walk(default):
         if isinstance(node, Call) and node.type.oid == REGCLASS.oid:
             for arg in node.args:

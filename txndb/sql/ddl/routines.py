@@ -28,6 +28,7 @@ from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.schemas import find_schema
 from txndb.sql.ddl.stored import with_regclass_schemas, written_out
 from txndb.sql.ddl.temporary import schema_for
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.functions import resolve
 from txndb.sql.optimizer.routine_bodies import (
     bind_body,
@@ -88,7 +89,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
     _check_types(made)
     made = await store_routine(c, made, or_replace=node.or_replace)
     if made.form or c.info.settings.get("check_function_bodies") != "off":
-        with located_in(body), c.env.routines.nesting.settings(made.settings):
+        with located_in(body), routines_of(c.env).nesting.settings(made.settings):
             _check_body(c, made)
     return f"CREATE {node.kind}"
 
@@ -197,7 +198,7 @@ def _settings(
         settings[name] = c.info.parameters.show(name)
     else:
         settings[name] = ", ".join(map(quote_identifier, values) if name == "search_path" else values)
-    with c.env.routines.nesting.settings([(name, settings[name])]):  # raises for what cannot be set
+    with routines_of(c.env).nesting.settings([(name, settings[name])]):  # raises for what cannot be set
         return tuple(settings.items())
 
 

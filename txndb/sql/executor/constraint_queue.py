@@ -22,6 +22,7 @@ from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.foreign_keys import check_children, reference_of, references_to
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.executor.triggers import fire_deferred
 from txndb.sql.executor.writer import in_turns, txn_of, unique_violation
@@ -41,7 +42,7 @@ async def settle(x: ExecContext) -> None:
     after, x.work.triggers = x.work.triggers, None
     if after is not None and (after.rows or after.statements):
         x = x.with_view(txn_of(x))  # also those that are not volatile see what the statement has done
-        await x.env.routines.entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
+        await routines_of(x.env).entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
 
 
 async def _follow(changed: RowChanges, x: ExecContext) -> None:
@@ -152,7 +153,7 @@ async def settle_deferred(x: ExecContext, constraints: Sequence[int] | None = No
     for triggers, some in groupby(due, key=lambda one: one.firing is not None):
         if triggers:
             firings = [one.firing for one in some]
-            await x.env.routines.entered(
+            await routines_of(x.env).entered(
                 x, partial(fire_deferred, x, firings), {one.table.id for one in firings}
             )
         else:

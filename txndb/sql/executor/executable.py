@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from txndb.errors import InternalError
 from txndb.sql.bridge import bridged, is_bridged, steps_taken
@@ -23,7 +23,7 @@ from txndb.sql.executor.effects import Effects, rebatched
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.modifying_cte import run_together
 from txndb.sql.executor.operators.base import Limit, Operator, Rows
-from txndb.sql.executor.statement_snapshot import watching
+from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
 from txndb.sql.plan.expr import Col, Const
 from txndb.sql.plan.physical import (
     ConstantRows,
@@ -130,8 +130,8 @@ class Executable:
             return await (bridged(work()) if self.may_wait else work())
         view = x.view
         try:
-            with nullcontext(view) if self.read_only else watching(x) as x.view:
-                return cast(T, await x.env.routines.entered(x, work, self.plan.relations))
+            with nullcontext(view) if self.read_only else statement_snapshot(x) as x.view:
+                return await routines_of(x.env).entered(x, work, self.plan.relations)
         finally:
             x.view = view
 
@@ -181,7 +181,7 @@ class Executable:
 
         while True:
             batch = await (
-                x.env.routines.entered(x, more, self.plan.relations) if self.calls else bridged(more())
+                routines_of(x.env).entered(x, more, self.plan.relations) if self.calls else bridged(more())
             )
             if batch is None:
                 return

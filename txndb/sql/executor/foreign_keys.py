@@ -26,7 +26,7 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, ForeignKeyDesc, SchemaDesc, TableDesc
 from txndb.sql.catalog.inheritance import children_of, reshaper
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row
 from txndb.sql.executor.context import ExecContext
@@ -403,7 +403,7 @@ class Reference:
         known = (*(type(value).__name__ for value in values), *names)
         made = self._setters.get(known)
         if made is None:
-            table, session = self.child.table, cast(CatalogContext, x.env.session)
+            table, session = self.child.table, session_of(x.env)
             schema = x.catalog.by_id(table.schema_id)
             assert isinstance(schema, SchemaDesc)
             node = ast.Update(

@@ -14,6 +14,7 @@ from txndb.errors import InternalError
 from txndb.ranges.lockitems import tie_of
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.txn.api import KeyValue, Lock, Txn
 
@@ -118,13 +119,12 @@ class LockAndRecheck(Operator):
         def read() -> Awaitable[Rows]:
             x.shared.clear()  # common tables are of the snapshot too
             x.shared.update(before)
-            for statement in x.env.routines.nesting.running[-1:]:
-                statement.subqueries.clear()
+            routines_of(x.env).nesting.forget_subqueries()
             return self.input.collect(x)
 
         if view is x.view:
             return await view.choose(read, self.keys_of)
-        with x.env.routines.nesting.savepoint() as undo:  # functions do more than write rows
+        with routines_of(x.env).nesting.savepoint() as undo:  # functions do more than write rows
             return await view.choose(lambda: undo() or read(), self.keys_of)
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:

@@ -6,7 +6,7 @@ that has to wait for it does so in place (`sql.bridge`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from txndb.errors import SqlError, sql_error
@@ -42,6 +42,11 @@ class SequenceState:
         self.current[sequence.id] = value
         self.last = sequence.id
         return value
+
+    async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]:
+        """Return the last value of each of these sequences that has been used, by id."""
+        counters = await self.cache.read(sequences)
+        return {s.id: c.last_value for s, c in zip(sequences, counters, strict=True) if c.is_called}
 
     def _committed(self, sequence: SequenceDesc) -> SequenceDesc:
         """The sequence as other sessions see it: the running transaction may have altered it."""
@@ -138,7 +143,7 @@ def _out_of_bounds(sequence: SequenceDesc, value: int) -> SqlError:
 
 
 def _state(context: CatalogContext) -> SequenceState:
-    state: Any = context.sequences
+    state = context.sequences
     assert isinstance(state, SequenceState)
     return state
 

@@ -14,11 +14,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import contextmanager
 from typing import Any
 
 from txndb.encoding.keys import index_prefix
-from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.context import PAUSE_ROWS
 from txndb.sql.executor.scan_spec import program_compiler
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writer import row_writes
@@ -121,14 +120,3 @@ class StatementSnapshot:
     def can_push_down(self, start: bytes, end: bytes) -> bool:
         """No: a write may come between two pages."""
         return False
-
-
-@contextmanager
-def watching(x: ExecContext) -> Iterator[StatementSnapshot]:
-    """What the statement's view shows now, for as long as this lasts."""
-    frozen, watchers = StatementSnapshot(x.view, x.work), x.env.routines.watchers
-    watchers.append(frozen)
-    try:
-        yield frozen
-    finally:
-        watchers.remove(frozen)

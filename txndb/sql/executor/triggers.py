@@ -13,29 +13,17 @@ Several of one kind fire in the order of their names. What runs their functions 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Iterable, Iterator
 
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
 from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
+from txndb.sql.executor.routine_runtime import Firing, routines_of
 from txndb.sql.executor.table import column_type
 from txndb.sql.optimizer.routine_bodies import Declared
 from txndb.sql.types.nested.records import Record, class_of
-
-
-class Firing(NamedTuple):
-    """One call of a trigger's function. The lists are the transition tables."""
-
-    trigger: TriggerDesc
-    table: TableDesc
-    event: str
-    new: Record | None = None
-    old: Record | None = None
-    new_rows: Sequence[Record] = ()
-    old_rows: Sequence[Record] = ()
 
 
 class AfterTriggers:
@@ -54,9 +42,9 @@ class AfterTriggers:
             if x.deferred.is_deferred(trigger.id, trigger.deferral):
                 x.deferred.waiting.append(PendingCheck(trigger.id, firing.table.id, (), firing=firing))
             else:
-                x.env.routines.fire(firing)
+                routines_of(x.env).fire(firing)
         for firing in self.statements.values():
-            x.env.routines.fire(firing)
+            routines_of(x.env).fire(firing)
 
 
 async def fire_deferred(x: ExecContext, firings: Iterable[Firing]) -> None:
@@ -64,7 +52,7 @@ async def fire_deferred(x: ExecContext, firings: Iterable[Firing]) -> None:
     for firing in firings:
         table = x.catalog.by_id(firing.table.id)
         if isinstance(table, TableDesc) and any(t.id == firing.trigger.id for t in table.triggers):
-            x.env.routines.fire(firing)
+            routines_of(x.env).fire(firing)
 
 
 class Triggers:
@@ -81,7 +69,7 @@ class Triggers:
         named: bool = True,
         rows: bool = True,
     ) -> None:
-        self._routines = x.env.routines
+        self._routines = routines_of(x.env)
         self._table, self._event = table, event
         if x.changed is None:
             x.changed = []  # so that the statement is settled

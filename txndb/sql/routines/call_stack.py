@@ -131,6 +131,11 @@ class CallStack:
                 return cast(T, found[0])
             wait(block.renew())
 
+    def forget_subqueries(self) -> None:
+        """Drop the cached subquery results of the innermost statement, which is about to read again."""
+        if self.running:
+            self.running[-1].subqueries.clear()
+
     def convert(self, value: Any, source: SqlType, target: Declared) -> Any:
         """Convert a value as an assignment to the target type does."""
         wanted = target.type

@@ -8,7 +8,7 @@ from txndb.sql.ddl.context import DdlContext, Outcome
 from txndb.sql.ddl.dispatch import run_ddl
 from txndb.sql.ddl.drop import truncated_tables
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.statement_snapshot import watching
+from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.parse import ast
 from txndb.sql.routines.call_stack import in_use
@@ -17,8 +17,8 @@ from txndb.sql.routines.call_stack import in_use
 async def run_with_functions(c: DdlContext, node: ast.Statement) -> Outcome:
     """Call `run_ddl`. Functions see the catalog from before the DDL, so they must not write to a table it changes."""
     before = c.catalog
-    with watching(c.x) as written:
-        outcome: Outcome = await c.env.routines.entered(c.x, partial(run_ddl, c, node), None)
+    with statement_snapshot(c.x) as written:
+        outcome: Outcome = await routines_of(c.env).entered(c.x, partial(run_ddl, c, node), None)
     for table in map(before.descriptors.__getitem__, sorted(written.tables)):
         if c.catalog.descriptors.get(table.id) != table:
             raise in_use("change", table.name)
@@ -35,5 +35,5 @@ async def before_truncate(c: DdlContext, node: ast.Truncate) -> ExecContext:
             triggers.begin()
             triggers.end()
 
-    await c.env.routines.entered(c.x, fire, [table.id for table in tables])
+    await routines_of(c.env).entered(c.x, fire, [table.id for table in tables])
     return c.x

@@ -6,14 +6,15 @@ synchronous Python: where SQL has to wait, it waits in place (`sql.bridge`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Protocol, cast
 
 from txndb.errors import LimitError, TxndbError, sql_error
 from txndb.sql.catalog.signatures import signature_of
 from txndb.sql.executor.context import ROWS_HELD_MAX
+from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.conditions import codes_of
@@ -40,6 +41,13 @@ _STACKED: Final = {
     "schema_name": "schema",
 }
 _NOT_OTHERS: Final = ("57014", "P0004")
+
+
+class _Procedures(Protocol):
+    """The part of `runtime.Routines` that runs DO and CALL."""
+
+    def do(self, node: Do, *, may_commit: bool) -> None: ...
+    def call_procedure(self, found: Executable, params: Sequence[Any], *, may_commit: bool) -> Any: ...
 
 
 class Interpreter:
@@ -223,7 +231,7 @@ class Interpreter:
         if isinstance(query, pl.Sql) and isinstance(node, CallProcedure):
             return self._call(query, node.call)
         if isinstance(node, Do) and self._may_commit():
-            frame.env.routines.do(node, may_commit=True)
+            cast(_Procedures, frame.env.routines).do(node, may_commit=True)
             return None
         self._row_count, rows, made = frame.query(query, 1 + step.strict if step.into else 0)
         if isinstance(node, PLANNED):
@@ -248,7 +256,9 @@ class Interpreter:
         places = [
             self._written(sql, call.args[at] if at >= 0 else None) for at in found.plan.procedure.written
         ]
-        row = frame.env.routines.call_procedure(found, frame.values, may_commit=self._may_commit())
+        row = cast(_Procedures, frame.env.routines).call_procedure(
+            found, frame.values, may_commit=self._may_commit()
+        )
         for at, place in enumerate(places):
             frame.assign(place, row[at], row.types[at])
 

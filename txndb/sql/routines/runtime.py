@@ -26,8 +26,8 @@ from txndb.sql.executor.codegen import Codegen, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.apply import Apply
+from txndb.sql.executor.routine_runtime import Firing
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
-from txndb.sql.executor.triggers import Firing
 from txndb.sql.optimizer.physical_planner import choose, compact
 from txndb.sql.optimizer.planner import rewrite
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, located_in, must_know_language

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 from txndb.errors import SessionTimeoutError, TxndbError
 from txndb.ids import physical_us
@@ -42,7 +42,7 @@ class BackendStatus:
         return self._context.identity.login.id
 
     def _block(self) -> Block | None:
-        block = self._transactions.current or self._context.info.running
+        block = self._transactions.current or cast(Block | None, self._context.info.running)
         return block if block is not None and (block.lease or block is self._transactions.current) else None
 
     def state(self) -> SessionState:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import Any, Protocol
+from typing import Any
 
 from txndb.errors import (
     InternalError,
@@ -22,6 +22,7 @@ from txndb.sql.catalog.acl.historical import with_rights_of
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred
 from txndb.sql.session.advisory.table import CommitDeadline, SessionLease
 from txndb.sql.session.notifications import PendingNotifies
@@ -33,19 +34,6 @@ WEAK_LEVELS = ("read committed", "read uncommitted")
 """The weak isolation levels. All other levels run with strict serializability."""
 TELLS_NOTHING = (RetryError, QueryCanceledError, UnavailableError)
 """Errors that reveal nothing about the data read, so they can be reported without validation."""
-
-
-class EndsWithTransaction(Protocol):
-    """The advisory locks that a transaction holds until it ends."""
-
-    def mark(self) -> int:
-        """Return a savepoint mark for the locks."""
-
-    def rollback_to(self, mark: int) -> Awaitable[Any] | None:
-        """Release the locks taken since the mark. Returns what to await until other sessions can have them."""
-
-    def end_transaction(self) -> Awaitable[Any] | None:
-        """Release all of the transaction's locks. The result is as for `rollback_to`."""
 
 
 class SavepointMark:

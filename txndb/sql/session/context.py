@@ -18,6 +18,7 @@ from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.executor.constants import constant_row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.read_committed import StatementView
+from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
 from txndb.sql.session.advisory.held import AdvisoryLocks
@@ -108,7 +109,7 @@ class SessionContext:
         """Build the execution context for a statement in `block`."""
         env = self.env
         self.info.running = block
-        if env.routines is not None and env.routines.nesting.places:
+        if env.routines is not None and routines_of(env).nesting.places:
             return self._of_function(block, catalog, params)
         if self.locks.taken_by_statement:
             self.locks.taken_by_statement.clear()
@@ -136,7 +137,7 @@ class SessionContext:
         if block.txn is not None:
             self.env.txn_time_us = physical_us(block.txn.start) - EPOCH_2000_US
         x = self._new(block, self.look_into(catalog, block), params)
-        x.work.watchers = self.env.routines.watchers
+        x.work.watchers = routines_of(self.env).watchers
         return x
 
     def _new(self, block: Block, tracking: Catalog, params: Sequence[Any]) -> ExecContext:

@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Literal, NamedTuple, Protocol
+from typing import Final, Literal, NamedTuple, Protocol, cast
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, SessionInfo, VirtualColumn
@@ -144,7 +144,7 @@ class Inbox:
             raise sql_error("22023", "channel name too long")
         if len(payload.encode()) > PAYLOAD_BYTES_MAX:
             raise sql_error("22023", "payload string too long")
-        self.wish(("notify", channel, payload), self.info.running)
+        self.wish(("notify", channel, payload), cast(HasWishes | None, self.info.running))
 
     def grant(self, wishes: Iterable[Wish]) -> None:
         """Apply the actions of a committed transaction."""
@@ -212,14 +212,12 @@ class HasWishes(Protocol):
 
 
 def _notify(context: CatalogContext, channel: str | None, payload: str | None) -> str:
-    inbox: Any = context.info.inbox
-    inbox.notify(channel or "", payload or "")
+    context.info.inbox.notify(channel or "", payload or "")
     return ""
 
 
 def _channels(context: CatalogContext) -> list[tuple[str]]:
-    inbox: Any = context.info.inbox
-    return [(channel,) for channel in inbox.channels]
+    return [(channel,) for channel in context.info.inbox.channels]
 
 
 def notification_functions() -> list[CatalogFunction]:

@@ -11,7 +11,7 @@ from txndb.errors import TxndbError, sql_error
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
 from txndb.sql.catalog.descriptors import SIGNAL_BACKEND_ID
-from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
+from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, ClusterSessions
 from txndb.sql.types.core import BOOL, INT4, INT8
 
 LOOK_AGAIN_S: Final = 0.05
@@ -124,7 +124,7 @@ async def _may_signal(context: CatalogContext, process_id: int) -> bool:
     may = context.info.authority(context.catalog)
     if may.superuser:
         return True
-    survey: ClusterActivity = await context.info.sessions.survey()
+    survey = await context.info.sessions.survey()
     owners = [one.role_id for one in survey.sessions if one.process_id == process_id]
     for role_id in owners:
         if may.of(role_id).superuser:
@@ -134,7 +134,7 @@ async def _may_signal(context: CatalogContext, process_id: int) -> bool:
     return bool(owners)
 
 
-async def _has_ended(sessions: Sessions, process_id: int, within_s: float) -> bool:
+async def _has_ended(sessions: ClusterSessions, process_id: int, within_s: float) -> bool:
     for _ in range(math.ceil(within_s / LOOK_AGAIN_S)):
         await asyncio.sleep(min(within_s, LOOK_AGAIN_S))
         if all(one.process_id != process_id for one in (await sessions.survey()).sessions):
@@ -144,7 +144,7 @@ async def _has_ended(sessions: Sessions, process_id: int, within_s: float) -> bo
 
 def _blocking_pids(context: CatalogContext, process_id: int) -> Any:
     async def find() -> list[int]:
-        survey: ClusterActivity = await context.info.sessions.survey()
+        survey = await context.info.sessions.survey()
         return survey.blocking().get(process_id, [])
 
     return wait(find())

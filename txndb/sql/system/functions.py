@@ -85,7 +85,7 @@ def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
 
 
 def _virtual_tables(context: CatalogContext) -> list[VirtualTable]:
-    return list(context.virtual.tables()) if context.virtual is not None else []
+    return list(context.virtual.tables())
 
 
 def _path(context: CatalogContext) -> tuple[str, ...]:
@@ -108,7 +108,7 @@ def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
 
 
 def _exists(context: CatalogContext, schema: str, name: str) -> bool:
-    if context.virtual is not None and context.virtual.find(schema, name) is not None:
+    if context.virtual.find(schema, name) is not None:
         return True
     found = context.catalog.schema(schema, context.info.database_id)
     return found is not None and context.catalog.name_taken(context.info.database_id, found.id, name)

@@ -7,7 +7,7 @@ Invariant: times are microseconds since 2000-01-01 00:00 UTC (the representation
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from txndb.errors import InternalError
@@ -34,6 +34,15 @@ class Names(Protocol):
 
     def enum_label(self, oid: int, number: int) -> str:
         """The label of a value."""
+
+
+class RoutineCalls(Protocol):
+    """The calls that compiled expressions make for user-defined functions. The binder made `call` and `query`."""
+
+    trigger_depth: int
+
+    def call(self, call: Any, values: Sequence[Any]) -> Any: ...
+    def subquery(self, query: Any, params: Sequence[Any], outer: tuple[Any, ...]) -> Any: ...
 
 
 class Styles(NamedTuple):
@@ -112,8 +121,7 @@ class EvalContext:
         self.database = database
         self.schema = schema
         self.session = session
-        self.routines: Any = None
-        """What runs the functions that users made (`routines`)."""
+        self.routines: RoutineCalls | None = None
 
     def now_us(self) -> int:
         """The start of the transaction: what now() and 'now' give."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from txndb.errors import SqlError
 from txndb.sql.catalog.inheritance import table_of
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
@@ -17,7 +18,8 @@ from txndb.sql.executor.modify.routing import TupleRouter
 from txndb.sql.executor.modify.state import ModifyState
 from txndb.sql.executor.modify.statement import CompiledDml
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.statement_snapshot import StatementSnapshot, watching
+from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
+from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.sql.executor.writer import in_turns
 from txndb.sql.plan.physical import InsertPlan, ModifyPlan, UpdatePlan
 
@@ -81,15 +83,15 @@ class ModifyTable:
             return
 
         async def work() -> None:
-            with watching(x) as snapshot:
+            with statement_snapshot(x) as snapshot:
                 state = ModifyState(self._dml, x, snapshot)
                 await state.modify_rows(rows)
                 state.finish()
 
-        routines, table = x.env.routines, table_of(x.catalog, self.target.table.id)
+        routines, table = routines_of(x.env), table_of(x.catalog, self.target.table.id)
         routines.trigger_depth += 1  # in PostgreSQL the action is itself a trigger
         try:
-            with routines.nesting.context.identity.acting_as(x.catalog, table.owner_id):
+            with session_of(x.env).info.identity.acting_as(x.catalog, table.owner_id):
                 await routines.entered(x, work, (table.id,))
         finally:
             routines.trigger_depth -= 1

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from txndb.encoding.keys import prefix_end
 from txndb.encoding.rows import narrow_decoder, pays_to_skip
-from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.catalog.virtual import VirtualTable, session_of
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
@@ -349,17 +349,14 @@ class VirtualScan(Operator):
         self.of_sequences = table.of_sequences
 
     async def collect(self, x: ExecContext) -> Rows:
-        info = x.env.session.info  # type: ignore[attr-defined]
+        info = session_of(x.env).info
         if self.fetch is not None:
             return await self.fetch(x.catalog.tracking(None))
         if self.of_cluster:
             info.survey = await info.sessions.survey()
         if self.of_sequences:
             sequences = list(x.catalog.tracking(None).sequences(info.database_id))
-            counters = await x.env.session.sequences.cache.read(sequences)  # type: ignore[attr-defined]
-            info.last_values = {
-                s.id: c.last_value for s, c in zip(sequences, counters, strict=True) if c.is_called
-            }
+            info.last_values = await session_of(x.env).sequences.last_values(sequences)
         # A query of the catalog adds nothing to the read set (rule D10).
         return [tuple(r) for r in self.rows(x.catalog.tracking(None), info)]
 

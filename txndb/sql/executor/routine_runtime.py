@@ -1,0 +1,76 @@
+"""The interface to user-defined functions and triggers for the layers below `sql.routines`, which implements it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
+
+from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.statement_snapshot import StatementSnapshot
+from txndb.sql.optimizer.routine_bodies import Declared
+from txndb.sql.types.context import EvalContext, RoutineCalls
+from txndb.sql.types.core import SqlType
+from txndb.sql.types.nested.records import Record
+
+T = TypeVar("T")
+
+
+class Firing(NamedTuple):
+    """One call of a trigger's function. The lists are the transition tables."""
+
+    trigger: TriggerDesc
+    table: TableDesc
+    event: str
+    new: Record | None = None
+    old: Record | None = None
+    new_rows: Sequence[Record] = ()
+    old_rows: Sequence[Record] = ()
+
+
+class ActiveCalls(Protocol):
+    """The functions and statements that are running in a session. See `routines.call_stack.CallStack`."""
+
+    places: list[Callable[[], str]]
+
+    def convert(self, value: Any, source: SqlType, target: Declared) -> Any: ...
+    def forget_subqueries(self) -> None: ...
+    def savepoint(self) -> AbstractContextManager[Callable[[], None]]: ...
+    def settings(self, settings: Sequence[tuple[str, str]]) -> AbstractContextManager[None]: ...
+    def maintaining(self, catalog: Catalog, owner_id: int) -> AbstractContextManager[None]: ...
+
+
+class RoutineRuntime(RoutineCalls, Protocol):
+    """A session's runtime of functions and triggers. See `routines.runtime.Routines`."""
+
+    watchers: list[StatementSnapshot]
+
+    @property
+    def nesting(self) -> ActiveCalls: ...
+    async def entered(
+        self,
+        x: ExecContext,
+        work: Callable[[], Coroutine[Any, Any, T]],
+        relations: Collection[int] | None = (),
+    ) -> T: ...
+    def is_replica(self) -> bool: ...
+    def fire(self, firing: Firing) -> Record | None: ...
+    def holds(self, firing: Firing) -> bool: ...
+
+
+def routines_of(env: EvalContext) -> RoutineRuntime:
+    """Return the runtime of the session that `env` belongs to."""
+    return cast(RoutineRuntime, env.routines)
+
+
+@contextmanager
+def statement_snapshot(x: ExecContext) -> Iterator[StatementSnapshot]:
+    """Provide a view that keeps showing what the statement's view shows now, whatever is written meanwhile."""
+    snapshot, watchers = StatementSnapshot(x.view, x.work), routines_of(x.env).watchers
+    watchers.append(snapshot)
+    try:
+        yield snapshot
+    finally:
+        watchers.remove(snapshot)
