@@ -1,7 +1,7 @@
 """A simulated machine: a disk, an engine and a clock that outlive processes, and the process that runs on it.
 
 `SimHost.start` boots a node as a new incarnation; `kill` ends it (the page cache survives), `power_off` ends it and
-loses unsynced writes. `SimBody` is what the node is given (`txndb.cluster.environment.Body`). The node's core comes
+loses unsynced writes. `SimBody` implements `txndb.cluster.environment.Environment`. The node's core comes
 through a factory, so tests can put something simple in its place.
 
 Invariants:
