@@ -1,1 +1,1 @@
-"""Running plans: expressions compiled, operators that pass rows on, data changes, DDL, sequences."""
+"""The executor: compiled expressions, operators, DML, constraint checks and sequences."""

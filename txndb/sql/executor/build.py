@@ -1,4 +1,4 @@
-"""Physical plans to running operators: expressions are compiled here, once per plan."""
+"""Builds operators from physical plans. Expressions are compiled here, once per plan."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ from txndb.sql.types.core import BOOL
 
 
 class Builder:
-    """Builds the operators of one plan. `param_count`: the client's and lifted parameters, before outer columns."""
+    """Builds the operators of one plan. `param_count` counts client and lifted parameters; outer columns follow."""
 
     def __init__(self, catalog: Catalog, param_count: int) -> None:
         self.catalog = catalog
@@ -65,13 +65,13 @@ class Builder:
         """How many of the scans built so far lock their rows."""
 
     def gen(self, node: ph.Physical | None = None) -> Codegen:
-        """A code generator over an operator's rows."""
+        """Return a code generator for the rows of `node`."""
         if node is None:
             return Codegen({}, self.param_count)
         return Codegen(node.layout, self.param_count, node.nonnull)
 
     def build(self, node: ph.Physical) -> ops.Operator:
-        """The operator of a physical node."""
+        """Build the operator of a physical node."""
         if self.effects.possible and type(node) in _MAY_STOP_EARLY:
             build = partial(_BUILDERS[type(node)], self, node)
             return self.effects.below(build, on_demand=_MAY_STOP_EARLY[type(node)])
@@ -80,7 +80,7 @@ class Builder:
         return _BUILDERS[type(node)](self, node)
 
     def _input(self, node: ph.Physical, exprs: Sequence[Expr]) -> ops.Operator:
-        """The input of an operator that evaluates `exprs` for each row."""
+        """Build the input of an operator that evaluates `exprs` for each row."""
         return (
             self.effects.input_of(exprs, partial(self.build, node))
             if self.effects.possible
@@ -151,7 +151,7 @@ class Builder:
         )
 
     def bounds(self, table: TableCodec, node: ph.IndexScan, gen: Codegen) -> BoundsCode:
-        """An index scan's bounds, compiled over the rows `gen` knows."""
+        """Compile the bounds of an index scan over the row layout of `gen`."""
         index = table.index_codec(node.index.id)
         b = node.bounds
         values = row_tuple(_fresh(gen), b.equal)
@@ -189,7 +189,7 @@ class Builder:
         return ops.Constant(self.constant(node.exprs))
 
     def constant(self, exprs: Sequence[Sequence[Expr]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
-        """`(_, p, ctx) -> rows` of expressions without columns."""
+        """Compile expressions without columns to `(_, p, ctx) -> rows`."""
         return plain_rows(exprs, self.param_count) or row_list(self.gen(), exprs)
 
     # --- rows to rows
@@ -224,7 +224,7 @@ class Builder:
         return Sort(self.build(node.input), keys, order, wanted)
 
     def _sort_key(self, below: ph.Physical, expr: Expr) -> Batch:
-        """What rows are compared by; None for NULL."""
+        """Compile the sort key of an expression. The key of NULL is None."""
         gen = self.gen(below)
         source = gen.value(expr)
         key = sort_key(expr.type)
@@ -240,8 +240,8 @@ class Builder:
     def group_keys(
         self, below: ph.Physical, exprs: Sequence[Expr], *, join: bool = False, short: bool = False
     ) -> Batch:
-        """Hashable keys, equal exactly when SQL's grouping says so. For joins: None if any part is NULL. With `short`,
-        long values are replaced by their digests; keys that are compared with each other must agree in that."""
+        """Compile hashable keys that are equal exactly when SQL groups the values together. With `join`, a key is None
+        if any part is NULL. With `short`, long values are hashed; keys that are compared must agree on `short`."""
         gen = self.gen(below)
         parts = [e if (key := group_key(e.type)) is None else Call(e.type, "key", (e,), key) for e in exprs]
         if short:
@@ -440,7 +440,7 @@ def _over_projection(node: ph.HashAggregate) -> tuple[list[Expr], ph.HashAggrega
 
 
 def _used_slots(node: ph.IndexScan) -> frozenset[int] | None:
-    """The slots of a scan's rows that are read; None where that is all of them."""
+    """Return the slots of a scan's rows that are read, or None if all are."""
     if node.used is None or len(node.used) >= len(node.layout):
         return None
     return frozenset(node.layout[column] for column in node.used if column in node.layout)

@@ -64,7 +64,7 @@ Row = tuple[Any, ...]
 Batch = Callable[[Sequence[Row], Sequence[Any], Any], list[Any]]
 BoundedBatch = Callable[[Sequence[Row], Sequence[Any], Any], tuple[list[Row], int]]
 warnings.filterwarnings("ignore", category=SyntaxWarning, module="<(expression|filter)>")
-"""`5 IS NULL` becomes `5 is None`, which Python has an opinion of."""
+"""`5 IS NULL` becomes `5 is None`, which Python would warn about."""
 _PLACEHOLDER = re.compile(r"\{(\d+)\}")
 FUNCTION_NODES: Final = 500
 """Once a function has this many nodes, further subexpressions become functions of their own, unless they are small."""
@@ -77,7 +77,7 @@ _SIMPLE = re.compile(r"\w+(\[\d+\])?\Z")
 
 
 class Codegen:
-    """Source of expressions over one row layout (column id -> slot)."""
+    """Generates the Python source of expressions over one row layout (column id -> slot)."""
 
     def __init__(
         self, layout: Mapping[int, int], param_count: int, nonnull: frozenset[int] = frozenset()
@@ -94,11 +94,11 @@ class Codegen:
         """Casts computed once, by name and parameters: IN with thousands of parameters has as many of them."""
         self._hoists = 0
         self._operands: list[str] = []
-        """Locals of the `Let`s around."""
+        """The local variables of the enclosing `Let` expressions."""
         self._temps = 0
         self._guards = 0
         self.may_yield = True
-        """Whether the code may pause at yield points. A leaseholder's may not."""
+        """Whether the code may pause at yield points. Code that runs at a leaseholder may not."""
         self._nodes = 0
         self._depth = 0
         self._free: set[str] = set()
@@ -107,18 +107,18 @@ class Codegen:
     # --- names
 
     def bind(self, value: Any, stem: str = "k") -> str:
-        """A namespace name for a value."""
+        """Put a value into the namespace, and return its name."""
         name = f"{stem}_{len(self.namespace)}"
         self.namespace[name] = value
         return name
 
     def temp(self) -> str:
-        """A fresh local."""
+        """Return the name of a new local variable."""
         self._temps += 1
         return f"t{self._temps}"
 
     def param(self, index: int) -> str:
-        """The local that holds a parameter."""
+        """Return the local variable that holds a parameter."""
         name = self._params.get(index)
         if name is None:
             slot = index if index < OUTER_PARAM else self.param_count + index - OUTER_PARAM
@@ -142,7 +142,7 @@ class Codegen:
         return True
 
     def value(self, expr: Expr) -> str:
-        """An expression giving the value."""
+        """Return source that computes the value of `expr`."""
         yield_point()
         self._nodes += 1
         match expr:
@@ -186,7 +186,7 @@ class Codegen:
         return f"{name}({arguments})"
 
     def items(self, exprs: Sequence[Expr]) -> str:
-        """The values as the inside of a tuple, list or set display."""
+        """Return source that lists the values, for use inside a tuple, list or set display."""
         if len(exprs) <= LIST_ITEMS_MAX:
             return "".join([f"{self.value(e)}, " for e in exprs])
         if all(isinstance(e, Const) for e in exprs):
@@ -206,7 +206,7 @@ class Codegen:
         return self.bind(value)
 
     def _hoistable(self, expr: Expr) -> bool:
-        """A cast of a parameter: the same for all rows of a batch."""
+        """Return whether `expr` is a cast of a parameter that can be computed once for a batch."""
         return (
             isinstance(expr, Call)
             and expr.cast
@@ -216,7 +216,7 @@ class Codegen:
         )
 
     def _later(self, make: Callable[[Expr], str], exprs: Sequence[Expr]) -> list[str]:
-        """The sources of several of which the first alone is surely evaluated."""
+        """Return the sources of expressions of which only the first is sure to be evaluated."""
         made = [make(exprs[0])]
         self._guards += 1
         made += [make(e) for e in exprs[1:]]
@@ -245,7 +245,7 @@ class Codegen:
         return f"(None if {' or '.join(f'({c}) is None' for c in checks)} else {body})"
 
     def _parts(self, expr: Call) -> tuple[list[str], str]:
-        """Null checks (expressions to compare with None) and the call over checked arguments."""
+        """Return the NULL checks (expressions to compare with None) and the call over the checked arguments."""
         checks: list[str] = []
         names: list[str] = []
         template = expr.source
@@ -317,7 +317,7 @@ class Codegen:
         )
 
     def _keyed(self, expr: Expr) -> str:
-        """The value as sets compare it: NaN equals itself."""
+        """Return the source of the value in the form that sets compare, in which NaN equals itself."""
         key = group_key(expr.type)
         return self.value(expr) if key is None else f"{self.bind(key, 'key')}({self.value(expr)})"
 
@@ -326,7 +326,7 @@ class Codegen:
         return items if key is None else f"tuple(map({self.bind(key, 'key')}, {items}))"
 
     def _set_of(self, expr: InList) -> tuple[str, str]:
-        """Names of the set of non-NULL items and of whether an item is NULL."""
+        """Return the names of the set of non-NULL items, and of a flag for whether an item is NULL."""
         if all(isinstance(i, Const) for i in expr.items):
             values = [i.value for i in expr.items if isinstance(i, Const)]
             key = group_key(expr.arg.type)
@@ -456,7 +456,7 @@ class Codegen:
         return source
 
     def condition(self, conditions: Sequence[Expr]) -> str:
-        """All of them TRUE."""
+        """Return source that is truthy exactly when all conditions are TRUE."""
         return " and ".join(self.truth(c) for c in _regrouped(And(BOOL, tuple(conditions)))) or "True"
 
     # --- functions
@@ -476,7 +476,7 @@ class Codegen:
 
 
 def cannot_fail(cast: Call) -> bool:
-    """Whether a cast has a value for every argument: then it may be computed before it is known to be needed."""
+    """Return whether a cast succeeds for every argument, so that it may be computed before it is known to be needed."""
     source, target = cast.args[0].type, cast.type
     if cast.name.startswith("relabel"):
         return True

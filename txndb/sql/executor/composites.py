@@ -1,5 +1,5 @@
-"""Values of composite types in stored rows: each is a row of its own, by the positions of the type's attributes. So
-attributes come and go, as columns do, without anything being rewritten."""
+"""The stored form of composite values. Each is a nested row by attribute position, so attributes can be added and
+dropped, like columns, without rewriting anything."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _of_elements(convert: _Convert, value: list[Any]) -> list[Any]:
 
 
 def _converters(column: ColumnDesc) -> tuple[_Convert, _Convert]:
-    """To the stored form of a value that is not NULL, and back."""
+    """Return the functions that convert a non-NULL value to its stored form and back."""
     type_ = type_by_oid(column.type_oid)
     if column.type_oid < ROW_TYPES:
         return written, reader(type_.row_kind) or (lambda value: value)
@@ -56,7 +56,7 @@ def _converters(column: ColumnDesc) -> tuple[_Convert, _Convert]:
 def with_composites(
     columns: Iterable[tuple[int, ColumnDesc]], codec: tuple[RowEncoder, RowDecoder]
 ) -> tuple[RowEncoder, RowDecoder]:
-    """A codec of rows with these columns in these slots; the one given if none is of a composite type."""
+    """Wrap a row codec so that it converts the composite columns in these slots. Without any, return it unchanged."""
     slots = [(slot, _converters(column)) for slot, column in columns if column.type_oid >= ROW_TYPES]
     if not slots:
         return codec

@@ -1,4 +1,4 @@
-"""Expressions without columns."""
+"""Evaluation of expressions that use no columns."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def constant_row(
     exprs: Sequence[ast.Expr],
     targets: Sequence[SqlType],
 ) -> Callable[[], Sequence[Any]]:
-    """Computes the values of expressions without columns and parameters."""
+    """Return a function that computes expressions without columns or parameters."""
     st = BindContext(catalog, info, virtual, [], env)
     binder = ExprBinder(st, Scope(), no_rows, clause="this expression")
     bound = [coerce(st, binder.bind(e), t, "a", position=e.pos) for e, t in zip(exprs, targets, strict=True)]

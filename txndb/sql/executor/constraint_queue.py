@@ -1,8 +1,8 @@
-"""What follows from changed rows, at the end of a statement and of a transaction.
+"""The constraint checks and foreign key actions that run at the end of a statement or of a transaction.
 
-A statement's writers tell its context what they changed. When the statement has written everything, each change is
-looked at in turn: unique constraints that are DEFERRABLE, the actions of foreign keys to the table, then its own keys.
-Actions change rows themselves, which adds to the queue. What is deferred waits in the transaction.
+A statement's writers queue their row changes in its context. When the statement has written everything, each entry is
+processed in turn: DEFERRABLE unique constraints, the actions of foreign keys to the table, then its own foreign keys.
+Actions modify rows too, which adds to the queue. Deferred checks wait in the transaction.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ from txndb.txn.api import Lock
 
 
 async def settle(x: ExecContext) -> None:
-    """The end of a statement: all that follows from what it changed."""
+    """Run the checks, foreign key actions and AFTER triggers that are due at the end of a statement."""
     queue = x.changed
     if queue is None:
         return
     done = 0
-    while done < len(queue):  # which grows
+    while done < len(queue):  # actions append to the queue
         await _follow(queue[done], x)
         done += 1
     x.changed = None
     after, x.work.triggers = x.work.triggers, None
     if after is not None and (after.rows or after.statements):
-        x = x.with_view(txn_of(x))  # also those that are not volatile see what the statement has done
+        x = x.with_view(txn_of(x))  # even triggers that are not volatile see the statement's writes
         await routines_of(x.env).entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
 
 
@@ -74,7 +74,7 @@ def _is_assigned(columns: Collection[int], old: Rows, new: Rows) -> bool:
 
 
 async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> None:
-    """The table's own foreign keys, those at once that are not deferred."""
+    """Check the table's own foreign keys, or queue the checks of those that are deferred."""
     at_once = []
     table = codec.table
     for desc in sorted(table.foreign_keys, key=lambda desc: desc.id):
@@ -97,7 +97,7 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
 
 
 def _as_they_are_now(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> tuple[Rows, Rows]:
-    """`old` and `new` after the later changes of the statement: a cascade or a trigger may have mended a row."""
+    """Apply the statement's later changes to `old` and `new`, because a cascade or a trigger may have fixed a row."""
     rows = {codec.key_of(row): (at, row) for at, row in enumerate(new)}
     queue = x.changed or []
     later = queue[next((at + 1 for at, change in enumerate(queue) if change.new is new), len(queue)) :]
@@ -112,7 +112,7 @@ def _as_they_are_now(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
 
 
 async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Rows, x: ExecContext) -> None:
-    """A DEFERRABLE unique constraint: 23505 where two rows have one key when it is tested. Or an EXCLUDE."""
+    """Check a DEFERRABLE unique constraint (23505) or an EXCLUDE constraint, or queue the check if it is deferred."""
     if old:
         new = [
             after
@@ -143,7 +143,7 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
 
 
 async def settle_deferred(x: ExecContext, constraints: Sequence[int] | None = None) -> None:
-    """Test what waits: all of it at the end of the transaction, or what these constraints have kept waiting."""
+    """Run the deferred checks: all of them at the end of the transaction, or only those of `constraints`."""
     deferred = x.deferred
     due: list[PendingCheck] = []
     before, deferred.waiting = deferred.waiting, []

@@ -1,4 +1,4 @@
-"""What running operators share: the view they read, parameters, the evaluation context and the memory bound."""
+"""The state that running operators share: the read view, parameters, the evaluation context and memory limits."""
 
 from __future__ import annotations
 
@@ -15,49 +15,49 @@ from txndb.sql.types import EvalContext
 from txndb.txn.api import ReadView, Txn
 
 ROWS_HELD_MAX = 5_000_000
-"""Rows that sorts, joins and aggregates of one statement may hold together."""
+"""The number of rows that the sorts, joins and aggregates of one statement may hold together."""
 
 PAUSE_ROWS = 4096
-"""Rows an operator makes out of what it holds before the node's other work has a turn: some milliseconds."""
+"""An operator yields to the event loop after this many rows, which take a few milliseconds."""
 
 SORTED_AT_ONCE_MAX = 16_384
-"""Numbers, or texts: some ten milliseconds."""
+"""Sorting this many numbers or strings takes about ten milliseconds."""
 
 
 class RowChanges(NamedTuple):
-    """Rows that a statement wrote: deleted (no `new`), inserted (no `old`), or changed one by one."""
+    """Rows that a statement deleted (`new` is empty), inserted (`old` is empty) or updated (the lists are parallel)."""
 
     table: TableDesc
     old: list[Any]
     new: list[Any]
     below: int = 0
-    """Of a partition: the table above it from which on foreign keys are told by another of these."""
+    """For a partition: the id of the ancestor at which foreign key checks stop, because another entry covers it."""
 
 
 _NOTHING_DEFERRED = Deferred()
 
 
 class Work:
-    """What a statement counts together with its subqueries."""
+    """The state that a statement shares with its subqueries."""
 
     __slots__ = ("block", "rows", "triggers", "usage", "watchers")
 
     block: Any
-    """The session's transaction, for the statements of the functions that it calls."""
+    """The session's transaction, in which called functions run their statements."""
 
     def __init__(self) -> None:
         self.triggers: Any = None
-        """Those that it has still to fire (`triggers.AfterTriggers`)."""
+        """The AFTER triggers that have yet to fire (`triggers.AfterTriggers`)."""
         self.watchers: Sequence[Any] = ()
-        """The statements under way that must not see what it writes (`frozen.StatementSnapshot`)."""
+        """The `StatementSnapshot` of each running statement that must not see this one's writes."""
         self.rows = 0
-        """Worked on since others had a turn."""
+        """The number of rows processed since the statement last yielded to the event loop."""
         self.usage: Usage | None = None
-        """The memory it uses, once it holds rows."""
+        """The statement's memory use, once it holds rows."""
 
 
 class ExecContext:
-    """One statement's run."""
+    """The state of one execution of a statement."""
 
     __slots__ = (
         "budget",
@@ -92,28 +92,28 @@ class ExecContext:
         self.catalog = catalog
         self.txn = txn
         self.shared: dict[int, Any] = {}
-        """Rows of common tables, by number."""
+        """The rows of CTEs, by number."""
         self.working: dict[int, list[Any]] = {}
-        """The last round's rows of recursive ones."""
+        """The working tables of recursive CTEs and the results of data-modifying CTEs, by number."""
         self.unlocked: ReadView | None = None
         """The view from which the nearest `LockRows` operator reads its targets."""
         self.held = 0
         self.work = Work()
         self.changed: list[RowChanges] | None = None
-        """What something follows from at the end of the statement (`aftermath`)."""
+        """The queue of row changes to check at the end of the statement (`constraint_queue`)."""
         self.deferred = deferred
-        """What the transaction has still to check."""
+        """The transaction's deferred checks."""
 
     def holding(self) -> MemoryAccount:
-        """What an operator keeps of rows, counted against the budget: to be used as a context."""
+        """Return a context manager that counts an operator's rows against the memory budget."""
         work = self.work
         if work.usage is None:
             work.usage = Usage(self.budget if self.budget is not None else Budget())
         return MemoryAccount(work.usage)
 
     async def give_way(self, rows: int) -> None:
-        """Count rows that were made without waiting for anything, and let others run every PAUSE_ROWS of them: a join
-        of two small tables may take hours, in which the node must keep its leases and hear of a cancel."""
+        """Count processed rows, and yield to the event loop after every PAUSE_ROWS. A join of two small tables may take
+        hours, during which the node must renew its leases and notice a cancel."""
         work = self.work
         work.rows += rows
         if work.rows >= PAUSE_ROWS:
@@ -121,7 +121,7 @@ class ExecContext:
             await asyncio.sleep(0)
 
     def hold(self, rows: int) -> None:
-        """Count rows kept in memory; 54000 above the bound."""
+        """Count rows that stay in memory; raise 54000 above the limit."""
         self.held += rows
         if self.held > ROWS_HELD_MAX:
             raise LimitError(
@@ -137,13 +137,13 @@ class ExecContext:
         self.shared.clear()
 
     def with_view(self, view: ReadView) -> ExecContext:
-        """The same run over another view."""
+        """Return a copy that reads from another view."""
         inner = self.with_params(self.params)
         inner.view = view
         return inner
 
     def with_params(self, params: Sequence[Any]) -> ExecContext:
-        """The same run with other parameters (a subplan's)."""
+        """Return a copy with other parameters, for a subplan."""
         inner = ExecContext(self.view, params, self.env, self.catalog, self.txn, self.budget)
         inner.shared = self.shared
         inner.working = self.working
@@ -160,8 +160,7 @@ class ExecContext:
         return fn(rows, self.params, self.env)
 
     async def map(self, fn: Callable[[Any, Sequence[Any], Any], Any], rows: list[Any]) -> list[Any]:
-        """`call` for a function that looks at each row by itself, and gives a list: of many rows in pieces, between
-        which others run."""
+        """Like `call`, for a function that treats each row independently. Yields between the slices of a long list."""
         if len(rows) <= PAUSE_ROWS:
             made: list[Any] = await self.call(fn, rows)
             return made

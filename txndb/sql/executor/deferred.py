@@ -1,4 +1,4 @@
-"""What a transaction has still to check before it commits, and what SET CONSTRAINTS said of when."""
+"""A transaction's deferred constraint checks, and its SET CONSTRAINTS modes."""
 
 from __future__ import annotations
 
@@ -6,35 +6,35 @@ from typing import Any, NamedTuple
 
 
 class PendingCheck(NamedTuple):
-    """Rows that a deferred constraint has not been tested for."""
+    """A check of a deferred constraint that has yet to run."""
 
     constraint_id: int
     table_id: int
     """The table that has the constraint."""
     rows: tuple[bytes, ...]
-    """Of that table, by primary key: each is tested as it is then, if it is still there."""
+    """The primary keys of the rows to check. Each row is checked as it is then, if it still exists."""
     gone: tuple[Any, ...] = ()
-    """Of the table it refers to: rows whose keys were deleted or changed, as they were."""
+    """The old versions of referenced rows whose keys were deleted or changed."""
     gone_from: int = 0
-    """The id of that table."""
+    """The id of the referenced table."""
     firing: Any = None
-    """Of a constraint trigger: its call (`triggers.Firing`)."""
+    """For a constraint trigger: its call (`routine_runtime.Firing`)."""
 
 
 Mark = tuple[list[PendingCheck], int, bool | None, dict[int, bool]]
 
 
 class Deferred:
-    """Of one transaction."""
+    """The pending checks and constraint modes of one transaction."""
 
     __slots__ = ("of_all", "said", "waiting")
 
     def __init__(self) -> None:
         self.waiting: list[PendingCheck] = []
         self.of_all: bool | None = None
-        """SET CONSTRAINTS ALL: whether they are deferred; None: each as it was made."""
+        """Whether SET CONSTRAINTS ALL has deferred the constraints. None means that each has its initial mode."""
         self.said: dict[int, bool] = {}
-        """SET CONSTRAINTS of one constraint, by id."""
+        """Whether SET CONSTRAINTS has deferred a single constraint, by id."""
 
     def is_deferred(self, constraint_id: int, deferral: str) -> bool:
         """Whether a constraint is tested at the end of the transaction only."""
@@ -44,15 +44,15 @@ class Deferred:
         return deferral == "d" if said is None else said
 
     def mark(self) -> Mark:
-        """As it is now, for a savepoint to go back to. The list is not copied: it only grows, or is replaced."""
+        """Return the current state, for a savepoint. The list is not copied, because it only grows or is replaced."""
         return self.waiting, len(self.waiting), self.of_all, dict(self.said)
 
     def back_to(self, mark: Mark) -> None:
-        """In place, for the statements under way hold this object."""
+        """Restore a marked state in place, because running statements hold this object."""
         self.waiting, count, self.of_all, said = mark
         del self.waiting[count:]
         self.said = dict(said)
 
     def concerns(self, table_id: int) -> bool:
-        """Whether rows of the table were changed that something waits for."""
+        """Return whether a pending check concerns modified rows of the table."""
         return any(table_id == (one.gone_from or one.table_id) for one in self.waiting)

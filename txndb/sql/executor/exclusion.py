@@ -1,7 +1,7 @@
-"""EXCLUDE constraints at work.
+"""The checks of EXCLUDE constraints.
 
-The index is an ordinary one. Rows can conflict only where its leading columns WITH = are equal: that span is read under
-a shared lock, so that of two writers one sees the other's row. Ranges WITH && are compared with their neighbours alone.
+The index is an ordinary one. Rows can conflict only if its leading columns WITH = are equal. That span is read under a
+shared lock, so one of two writers sees the other's row. Ranges WITH && are compared only with their neighbors.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from txndb.sql.types.ordering import group_key
 from txndb.txn.api import Lock, Txn
 
 Entry = tuple[bool, Row]
-"""Whether it is to be tested, and its values."""
+"""Whether an index entry has to be checked, and its values."""
 
 
 class Exclusion:
-    """One constraint."""
+    """A compiled EXCLUDE constraint."""
 
     def __init__(self, codec: TableCodec, index: IndexCodec) -> None:
         self._codec, self._index = codec, index
@@ -41,7 +41,7 @@ class Exclusion:
         self._swept = (swept[0], cast(Callable[[Any], Any], sort_key(kinds[swept[0]]))) if swept else None
 
     def _span(self, row: Row) -> bytes | None:
-        """The prefix of the entries that it may conflict with, if any."""
+        """Return the prefix of the entries that a row may conflict with, or None if it cannot conflict."""
         values = [row[position] for position in self._index.columns]
         if None in values or not self._index.holds(row):
             return None
@@ -73,7 +73,7 @@ class Exclusion:
             await self._sweep([(key in keys, one) for key, one in await self._entries(prefix, txn_of(x))], x)
 
     async def check_table(self, batches: Iterable[Rows], x: ExecContext) -> None:
-        """The same for all rows of a table, whose index may not be readable yet."""
+        """Like `check`, for all rows of a table whose index may not be readable yet."""
         spans: dict[bytes, list[Entry]] = {}
         for rows in batches:
             await x.give_way(len(rows))
@@ -91,7 +91,7 @@ class Exclusion:
         for new, one in entries:
             for kind in (True, False) if new else (True,):
                 await x.give_way(1 + len(earlier[kind]))
-                if self._swept:  # what ends before this one begins meets no later one
+                if self._swept:  # a range that ends before this one begins overlaps no later one
                     earlier[kind] = [other for other in earlier[kind] if self._tests[at](one[at], other[at])]
                 for other in earlier[kind]:
                     if self._conflict(one, other):
@@ -112,7 +112,7 @@ class Exclusion:
 
 
 def comparison(operator: str, type_: SqlType) -> Callable[[Any, Any], Any]:
-    """An operator between two values of a type; 42809 unless its sides may be swapped."""
+    """Return the function of an operator on two values of a type; raise 42809 unless it is commutative."""
     if operator in ("=", "<>"):
         form = group_key(type_) or (lambda value: value)
         return lambda a, b: (form(a) == form(b)) == (operator == "=")

@@ -1,7 +1,7 @@
-"""A plan made ready to run, any number of times and by any session: what the plan cache holds.
+"""A compiled plan, as the plan cache holds it. Any session can run it any number of times.
 
-A query's operators end in rows of exactly the output columns. `run` gives the affected or returned row count and the
-rows; `stream` gives a query's rows in batches (portals with a row limit).
+A query's top operator emits exactly the output columns. `run` returns the row count and the rows; `stream` yields a
+query's rows in batches, for portals with a row limit.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Executable:
     def __init__(self, catalog: Catalog, plan: Plan, uses: frozenset[LookupKey] = frozenset()) -> None:
         self.plan = plan
         self.uses = uses
-        """What was looked up in the catalogue for it."""
+        """The catalog look-ups that planning made."""
         self.reads_catalog = False
         """Whether it reads the catalog while it runs, and so needs the newest version (rule D10)."""
         self.kind = plan.kind
@@ -87,7 +87,7 @@ class Executable:
         self.read_only = plan.kind == "SELECT" and not plan.locks and not plan.may_write
         self.calls = plan.calls
         self.may_be_long = self.read_only and _may_be_long(plan.root)
-        """Whether a query may have more rows than one wants to have in memory."""
+        """Whether a query may return too many rows to hold in memory."""
         builder = Builder(catalog, len(plan.param_types))
         builder.effects = Effects(plan)
         steps_before = steps_taken()
@@ -103,11 +103,11 @@ class Executable:
         """Whether it must run bridged: it calls a function that waits, or is large enough to have yield points."""
 
     def parameters(self, values: Sequence[Any]) -> Sequence[Any]:
-        """The run-time parameter vector: the given values and room for outer columns."""
+        """Return the run-time parameter vector: the given values, then room for outer columns."""
         return [*values, *([None] * self.outer_count)] if self.outer_count else values
 
     async def run(self, x: ExecContext) -> tuple[int, Rows]:
-        """All of it: (rows affected or returned, rows for the client)."""
+        """Run the statement to its end; return the number of rows affected or returned, and the rows for the client."""
         if self.may_wait and not is_bridged():
             return await bridged(self.run(x))
         try:
@@ -125,7 +125,7 @@ class Executable:
         return made
 
     async def enter(self, x: ExecContext, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a part of it, so that it can call users' functions, and does not see what is written meanwhile."""
+        """Run part of the statement so that it can call user-defined functions, and does not see their writes."""
         if not self.calls:
             return await (bridged(work()) if self.may_wait else work())
         view = x.view
@@ -136,7 +136,7 @@ class Executable:
             x.view = view
 
     async def _in_order(self, x: ExecContext) -> tuple[int, Rows]:
-        """The changes in WITH that something reads come first, the others last, as in PostgreSQL."""
+        """Run the data-modifying CTEs that are read before the statement, and the others after it, as in PostgreSQL."""
         for number, cte in self.changes[: self.plan.changes_read]:
             _, x.working[number] = await cte.run(x)
         made = await self._run(x)
@@ -145,7 +145,7 @@ class Executable:
         return made
 
     async def first(self, x: ExecContext, count: int) -> tuple[int, Rows]:
-        """`run`, but that a query stops after so many rows."""
+        """Like `run`, but a query stops after `count` rows."""
         if not isinstance(self.operator, Operator):
             return await self.run(x)
         if self.changes or not (self.may_be_long or self.calls):
@@ -202,7 +202,7 @@ async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> Asy
 
 
 def _may_be_long(node: Any) -> bool:
-    """By the plan's form: looks at keys, aggregates of everything and short lists are not."""
+    """Judge by the plan's shape. Point lookups, ungrouped aggregates, VALUES and small limits are short."""
     match node:
         case ProjectRows() | FilterRows() | SortRows() | DistinctRows():
             return _may_be_long(node.input)
@@ -216,7 +216,7 @@ def _may_be_long(node: Any) -> bool:
 
 
 def _compact(root: Physical, plan: Plan) -> Physical:
-    """The root with rows of exactly the output columns."""
+    """Project the root's rows to exactly the output columns."""
     count = len(plan.output or ())
     if plan.procedure is not None or (plan.slots == tuple(range(count)) and root.width == count):
         return root

@@ -1,14 +1,14 @@
-"""Foreign keys at work.
+"""The checks and actions of foreign keys.
 
-A transaction that adds a child locks the *tie* of the parent's key shared (`lockitems.tie_of`), and then looks without
-a lock whether the parent is there: the parent may change, but it cannot go. A missing parent is a read like any other
-at SERIALIZABLE (rule K8), so its key is locked and read again. A transaction that deletes a parent, or changes its key,
-locks the tie exclusively, and then looks for children: through an index whose first columns are the foreign key's, or
-in the whole table. The span looked through stays as it was found.
+A transaction that adds a child takes a shared lock on the *tie* of the parent's key (`lockitems.tie_of`), and then
+reads the parent without a lock: the parent may change, but it cannot disappear. At SERIALIZABLE a missing parent is a
+read like any other (rule K8), so its key is locked and read again. A transaction that deletes a parent or changes its
+key locks the tie exclusively. It then searches for children, through an index that begins with the foreign key's
+columns or in the whole table. The searched span stays locked.
 
 Invariants:
-1. Values are compared as keys are: both sides are encoded as the parent's index encodes them.
-2. Whatever an action changes goes through `RowWriter`, so that it has its own consequences.
+1. Values are compared as keys: both sides are encoded as the parent's index encodes them.
+2. An action writes through `RowWriter`, so its writes get their own checks and actions.
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ KEYS_AT_ONCE: Final = 2048
 FILTERED_KEYS_MAX: Final = 1024
 Filter = Callable[[Sequence[Any], Any], bytes]
 Gone = dict[bytes, Row]
-"""Keys that no row has any more, with the rows that had them."""
+"""Keys that no longer exist, with the rows that had them."""
 
 
 class Reference:
-    """One foreign key, ready for use. `child` refers, `parent` is referred to."""
+    """A compiled foreign key. `child` is the referencing table and `parent` the referenced one."""
 
     def __init__(self, catalog: Catalog, child: TableDesc, parent: TableDesc, desc: ForeignKeyDesc) -> None:
         index = parent.referenced_index(desc.referenced)
@@ -88,15 +88,16 @@ class Reference:
         ours = [_equality(self.child, p) for p in self.columns]
         theirs = [_equality(self.parent, p) for p in self.key.columns]
         self._same_equality = ours == theirs
-        """Whether the child's columns take just those values to be equal that the parent's do."""
+        """Whether the child's columns have the same notion of equality as the parent's."""
         findable = all(own == other or not other for own, other in zip(ours, theirs, strict=True))
         self._path, self._depth = self._best_path() if self._alike and findable else (None, 0)
         self._setters: dict[tuple[str, ...], ModifyTable] = {}
         self._filters: dict[int, Filter | None] = {}
-        """What finds rows of the child by the first column of the foreign key, by the number of values."""
+        """Pushed-down filters on the first column of the foreign key, by their number of values."""
 
     def _best_path(self) -> tuple[IndexCodec | None, int]:
-        """The child's index to find rows by their foreign key, and how many of its columns are given."""
+        """Return the child's best index for finding rows by foreign key, and how many of its columns the key
+        provides."""
         best: tuple[IndexCodec | None, int] = (None, 0)
         for index in (self.child.primary, *self.child.secondary):
             if index.where >= 0 or not index.index.valid:
@@ -111,7 +112,7 @@ class Reference:
     # --- keys
 
     def keys_of(self, rows: Rows) -> list[bytes]:
-        """The parent's keys that rows of the child name, none of them NULL."""
+        """Return the parent keys that these child rows refer to. No key column may be NULL."""
         if self._alike:
             return self._encode(rows)
         converted = [
@@ -124,7 +125,7 @@ class Reference:
         return self._encode(converted)
 
     def place_of(self, key: bytes, row: Row, catalog: Catalog, *, of_child: bool) -> bytes:
-        """Where the row of a key is looked for. A partitioned parent has the ties itself, but not the rows."""
+        """Return where the parent row of a key is stored. A partitioned parent has the ties, but not the rows."""
         table = self.parent.table
         if not table.strategy:
             return key
@@ -137,7 +138,7 @@ class Reference:
         return stored_key(catalog, table, values) or key
 
     def refers(self, row: Row) -> bool:
-        """Whether a row of the child refers to any; 23503 for MATCH FULL with a part of the key."""
+        """Return whether a child row refers to a parent; raise 23503 for a partly NULL key under MATCH FULL."""
         nulls = [row[p] is None for p in self.columns]
         if True not in nulls:
             return True
@@ -159,7 +160,7 @@ class Reference:
         )
 
     def missing(self, row: Row) -> SqlError:
-        """The error of a row of the child whose parent does not exist."""
+        """Return the error for a child row whose parent does not exist."""
         names, values = _named(self.child, self.desc.columns, row)
         return self._violation(
             f'Key ({names})=({values}) is not present in table "{self.parent.table.name}".'
@@ -181,7 +182,7 @@ class Reference:
     # --- the child's side
 
     async def check_rows(self, keys: Sequence[bytes], x: ExecContext) -> None:
-        """23503 for a row of the child, by its primary key, that refers to none. As it is now, if it is there."""
+        """Check the current versions of the child rows with these primary keys; raise 23503 for a missing parent."""
         txn = txn_of(x)
         for first in range(0, len(keys), KEYS_AT_ONCE):
             found = await txn.get(keys[first : first + KEYS_AT_ONCE], Lock.SHARED)
@@ -190,7 +191,7 @@ class Reference:
     # --- the parent's side
 
     async def parents_changed(self, old: Rows, new: Rows, x: ExecContext) -> None:
-        """Rows of the parent were deleted, or changed one by one to `new`: do what the foreign key says."""
+        """Apply the foreign key's action to parent rows that were deleted, or updated to `new`."""
         gone: Gone = {}
         successor: dict[bytes, Row] = {}
         columns = self.key.columns
@@ -208,7 +209,9 @@ class Reference:
             return
         ties = [tie_of(key) for key in gone]
         await txn_of(x).lock(ties)
-        for tie in ties:  # so that whoever locks it next looks no earlier, whatever the clocks say (T5)
+        for (
+            tie
+        ) in ties:  # so that the next transaction to lock it reads no earlier, even with wrong clocks (T5)
             txn_of(x).delete(tie)
         action = self.desc.on_update if new else self.desc.on_delete
         if action == "a" and x.deferred.is_deferred(self.desc.id, self.desc.deferral):
@@ -233,7 +236,7 @@ class Reference:
             await self._set(gone, x, "NULL" if action == "n" else "DEFAULT", deleted=not new)
 
     def _keeps_key(self, old: Row, new: Row, key: bytes) -> bool:
-        """Whether a changed parent has its key yet, and spelled as before: 'Bob' for a CITEXT 'bob' is passed on."""
+        """Return whether an updated parent has the same key and spelling. A CITEXT 'bob' that becomes 'Bob' has not."""
         columns = self.key.columns
         if None in [new[p] for p in columns] or self.key.unique_key(new) != key:
             return False
@@ -244,7 +247,8 @@ class Reference:
         )
 
     async def check_gone(self, gone: Gone, x: ExecContext, *, restrict: bool = False) -> None:
-        """23503 if a row refers to one of the keys, unless another row has taken it."""
+        """Raise 23503 if a child refers to one of the keys. Without `restrict`, another parent may have taken the
+        key."""
         if not restrict:
             places = [self.place_of(key, row, x.catalog, of_child=False) for key, row in gone.items()]
             found = await txn_of(x).get(places, Lock.SHARED)
@@ -257,7 +261,7 @@ class Reference:
     async def _children(
         self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool = False
     ) -> AsyncIterator[Rows]:
-        """The rows that refer to these keys. `one`: one is enough."""
+        """Yield the child rows that refer to these keys. With `one`, finding one is enough."""
         if self.child.table.strategy:
             if rows := await self._in_partitions(gone, x, lock, one=one):
                 yield rows
@@ -301,7 +305,7 @@ class Reference:
         return rows
 
     async def _in_partitions(self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool) -> Rows:
-        """`_children` as wide rows (`family.members`). All are read before any is changed, for it may move."""
+        """Like `_children`, in the root layout (`modify.routing`). All rows are read first, because they may move."""
         table, found = self.child.table, []
         for part in children_of(x.catalog, table):
             desc = next(key for key in part.foreign_keys if key.parent_id == self.desc.id)
@@ -313,7 +317,7 @@ class Reference:
         return found
 
     def _program(self, gone: Gone, x: ExecContext) -> bytes:
-        """A filter for where the rows are, when all are read: those with one of the first column's values."""
+        """Return a pushed-down filter for a full scan, which passes rows by the first column of the foreign key."""
         position = self.columns[0]
         type_ = self.child.types[position]
         is_plain = not _equality(self.child, position) and not _equality(self.parent, self._partner[position])
@@ -331,7 +335,7 @@ class Reference:
         return b"" if program is None else program(values + values[-1:] * (count - len(values)), x.env)
 
     async def _rows(self, index: IndexCodec, values: list[bytes], x: ExecContext, lock: Lock) -> Rows:
-        """The child's rows of entries of one of its indexes."""
+        """Return the child rows that these entries of one of its indexes point to."""
         if not index.primary and values:
             key_of = self.child.primary_key_of_values
             entries = map(index.decode, values)
@@ -386,20 +390,21 @@ class Reference:
         setter = await self._begun(names, (value,) * len(names), x)
         async for rows in self._children(gone, x, Lock.EXCLUSIVE):
             await setter.run_referential_action(rows, x)
-        if what == "DEFAULT":  # which may be the very key that went
+        if what == "DEFAULT":  # the default may be the very key that was removed
             await self.check_gone(gone, x)
 
     async def _begun(
         self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext
     ) -> ModifyTable:
-        """`_setter`, whose statement triggers fire even if no row refers."""
+        """Like `_setter`, but fire the statement triggers, which run even if no row refers to the parent."""
         setter = self._setter(names, values, x)
         if self.child.table.triggers:
             await setter.run_referential_action([], x)
         return setter
 
     def _setter(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> ModifyTable:
-        """An UPDATE of the child that sets these columns, or without any a DELETE, to be given the rows."""
+        """Return an UPDATE of these columns of the child, or a DELETE if there are none. The caller gives it the
+        rows."""
         known = (*(type(value).__name__ for value in values), *names)
         made = self._setters.get(known)
         if made is None:
@@ -414,7 +419,7 @@ class Reference:
                 ),
             )
             given = [t for t in map(self.parent.types.__getitem__, self.key.columns) if t is not None]
-            # No right and no policy stands in a key's way.
+            # Foreign key actions bypass privileges and policies.
             owner = msgspec.structs.replace(session.info, role_id=table.owner_id)
             statement = BindContext(x.catalog, owner, session.virtual, list(given), x.env)
             statement.demands.authority, statement.demands.kept_uses = (
@@ -430,7 +435,7 @@ class Reference:
 
 
 def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
-    """Whether equal values of the types have one form: all integers do, all texts, and INET and CIDR."""
+    """Return whether equal values of the types have one representation, as integers, texts, and INET and CIDR do."""
     same_kind = child.kind == parent.kind and child.category == parent.category
     plain = child.oid not in DEFINITIONS and parent.oid not in DEFINITIONS  # unlike MONEY and CITEXT
     return child.oid == parent.oid or (
@@ -445,7 +450,7 @@ def _equality(codec: TableCodec, position: int) -> int:
 
 
 def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Any], Any] | None:
-    """From the child's values to the parent's, where they are not the same."""
+    """Return the conversion from the child's values to the parent's, or None if they need none."""
     if are_alike(child, parent):
         return None
     found = types.find_cast(child, parent, "implicit")
@@ -458,7 +463,7 @@ def _named(codec: TableCodec, positions: Sequence[int], row: Row) -> tuple[str, 
 
 
 def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Reference:
-    """A table's foreign key, made once per catalogue version."""
+    """Return a table's foreign key, which is compiled once per catalog version."""
     found = catalog.derived.get(("reference", desc.id))
     if not isinstance(found, Reference):
         parent = catalog.by_id(desc.table_id)
@@ -479,7 +484,7 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
 
 
 async def _tied(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
-    """What is at the parents' keys, which stay there as long as the transaction lasts."""
+    """Read the parent rows, and lock their ties so that they exist until the transaction ends."""
     await txn.get([tie_of(key) for key in keys], Lock.SHARED)
     now = txn.glance()
     found = await now.get(places)
@@ -500,8 +505,8 @@ async def _read_missing(places: list[bytes], txn: Txn) -> list[bytes | None]:
 async def check_children(
     references: Sequence[Reference], old: Rows, new: Rows, x: ExecContext, *, catalog: Catalog | None = None
 ) -> None:
-    """23503 for the first of some new rows that refers to none. `old`: what they were; a key that has not changed was
-    tested before. `catalog`: that of DDL, which locks the parents themselves."""
+    """Raise 23503 for the first new row whose parent is missing. Keys that are the same as in `old` are skipped. DDL
+    passes its `catalog`, and then the parent rows themselves are locked."""
     wanted: dict[bytes, tuple[int, int, Row]] = {}
     for number, reference in enumerate(references):
         async for piece in in_turns(len(new)):

@@ -1,9 +1,9 @@
-"""The budget of memory for rows that statements hold, and the temporary files that take what is beyond it.
+"""The memory budget for the rows that statements hold, and the temporary files that they spill to.
 
-Sorts, joins, aggregates and DISTINCT count the rows they keep, roughly, in a `MemoryAccount`. Where a statement or the
-whole node holds more than its budget they go on in a scratch file, which ends with them.
+Sorts, joins, aggregates and DISTINCT count their rows, roughly, in a `MemoryAccount`. If a statement or the whole node
+exceeds its budget, they continue in a scratch file, which is deleted when they end.
 
-Values are pickled: nobody but this process ever reads the file.
+Values are pickled, because only this process ever reads the file.
 """
 
 from __future__ import annotations
@@ -18,33 +18,33 @@ from txndb.limits import NodeLimits
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
 
 SPILL_BYTES_MIN: Final = 1024 * 1024
-"""Who holds less keeps it, whatever others hold: a file for each few rows would help nobody."""
+"""An operator that holds less than this never spills: a file for a few rows would free little memory."""
 PARTITIONS: Final = 32
 PART_ROWS: Final = 1024
-"""Rows that are written and read at once: a millisecond or two."""
+"""This many rows are written or read at once, which takes a millisecond or two."""
 RESIDENT_BUDGETS: Final = 4
 """Rows that cannot be written out may take this many times the statement's budget."""
 WIDE_BYTES: Final = 128
 
 Ref = tuple[int, int]
-"""Where something lies in a scratch file: (offset, bytes)."""
+"""The offset and length of a block in a scratch file."""
 
 
 class Scratch(Protocol):
-    """A file of this process that is gone when it is closed, or with the process."""
+    """A temporary file that disappears when it is closed or the process ends."""
 
     async def write(self, data: bytes) -> int:
-        """Append; the offset where it begins. Raises `DiskFullError`."""
+        """Append data, and return its offset. Raises `DiskFullError`."""
 
     async def read(self, offset: int, size: int) -> bytes:
-        """What was written there."""
+        """Read data that was written earlier."""
 
     def close(self) -> None:
-        """Give the room back."""
+        """Free the file's space."""
 
 
 class MemoryScratch:
-    """A `Scratch` that is none: for nodes without a disk of their own, in tests and in the simulator."""
+    """A `Scratch` in memory, for nodes without a disk, tests and the simulator."""
 
     def __init__(self) -> None:
         self._parts: dict[int, bytes] = {}
@@ -64,7 +64,7 @@ class MemoryScratch:
 
 
 class Budget:
-    """A node's."""
+    """A node's memory limits, and the memory that its statements hold."""
 
     def __init__(
         self, limits: NodeLimits | None = None, open_scratch: Callable[[], Scratch] = MemoryScratch
@@ -74,11 +74,11 @@ class Budget:
         self.node_bytes = limits.query_memory_bytes
         self.open_scratch = open_scratch
         self.bytes = 0
-        """What all statements hold."""
+        """The bytes that all statements hold."""
 
 
 class Usage:
-    """What one statement holds, in all its operators."""
+    """The memory that all operators of one statement hold."""
 
     __slots__ = ("budget", "bytes")
 
@@ -88,7 +88,7 @@ class Usage:
 
 
 class MemoryAccount:
-    """What one operator holds, from its first row to its end."""
+    """The memory and the scratch file of one operator, from its first row to its end."""
 
     __slots__ = ("_scratch", "_usage", "bytes")
 
@@ -103,7 +103,7 @@ class MemoryAccount:
         return self._usage.budget
 
     def add(self, size: int) -> bool:
-        """Count so many bytes more; whether it is time to write some of them out."""
+        """Count `size` more bytes, and return whether the operator should spill."""
         usage = self._usage
         budget = usage.budget
         self.bytes += size
@@ -114,20 +114,20 @@ class MemoryAccount:
         )
 
     def clear(self) -> None:
-        """It was written out, or is not needed any more."""
+        """Release the counted bytes, after the rows were spilled or dropped."""
         self._usage.bytes -= self.bytes
         self._usage.budget.bytes -= self.bytes
         self.bytes = 0
 
     async def write(self, rows: Any) -> Ref:
-        """Put something into the operator's scratch file."""
+        """Append rows to the operator's scratch file."""
         if self._scratch is None:
             self._scratch = self._usage.budget.open_scratch()
         data = pickle.dumps(rows, 5)
         return await self._scratch.write(data), len(data)
 
     async def read(self, ref: Ref) -> Any:
-        """What `write` put there."""
+        """Read rows that `write` stored."""
         assert self._scratch is not None
         return pickle.loads(await self._scratch.read(*ref))
 
@@ -173,7 +173,7 @@ class RowStore:
             self.refs.append(await self._hold.write(unwritten))
 
     async def batches(self, most: int) -> AsyncIterator[list[Any]]:
-        """All rows. Those in memory come `most` at a time."""
+        """Yield all rows. Those in memory come `most` at a time."""
         for at in range(0, len(self.rows), most):
             yield self.rows[at : at + most]
         for ref in self.refs:
@@ -235,7 +235,7 @@ class ResidentRows:
 
 
 class Partitions:
-    """Rows divided by the hashes of their keys into parts that are small enough to be worked on one by one."""
+    """Spilled rows, divided by the hashes of their keys into partitions that are processed one at a time."""
 
     def __init__(self, hold: MemoryAccount, level: int = 0) -> None:
         self._hold = hold
@@ -245,7 +245,7 @@ class Partitions:
         self.refs: list[list[Ref]] = [[] for _ in range(PARTITIONS)]
 
     async def add(self, key: Any, row: Any) -> None:
-        """Put a row where all of its key are."""
+        """Add a row to the partition of its key."""
         number = hash((self._level, key)) % PARTITIONS
         part = self._open[number]
         part.append(row)
@@ -255,7 +255,7 @@ class Partitions:
             self._open[number], self._bytes[number] = [], 0
 
     async def finish(self) -> None:
-        """Everything was added."""
+        """Write the buffered rows, after the last `add`."""
         for number, part in enumerate(self._open):
             if part:
                 self.refs[number].append(await self._hold.write(part))

@@ -1,7 +1,7 @@
-"""Data changes in WITH: several changes in one statement, of which none sees what the others write.
+"""Data-modifying CTEs: several DML statements in one, none of which sees what the others write.
 
-Each reads the tables as they were before the statement. What they write waits until all have run; only the checks for
-keys that exist already look at it.
+Each reads the tables as they were before the statement. Their writes are buffered until all have run; only the checks
+for existing keys read the buffer.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class CteWriteBuffer:
-    """What data changes need of a transaction; their writes are kept here until `write`."""
+    """The part of a transaction's interface that DML needs. Writes are buffered until `write`."""
 
     def __init__(self, txn: Txn) -> None:
         self._txn = txn
@@ -26,7 +26,7 @@ class CteWriteBuffer:
         self._written: dict[bytes, bytes | None] = {}
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
-        """As the transaction will have them in the end."""
+        """Read keys, with the buffered writes applied."""
         values = await self._txn.get(keys, lock)
         written = self._written
         return [written.get(key, value) for key, value in zip(keys, values, strict=True)]
@@ -47,7 +47,7 @@ class CteWriteBuffer:
         self._written = dict(self._log)
 
     def write(self) -> None:
-        """Give the transaction what has gathered."""
+        """Pass the buffered writes to the transaction."""
         for key, value in self._written.items():
             if value is None:
                 self._txn.delete(key)
@@ -56,9 +56,9 @@ class CteWriteBuffer:
 
 
 async def run_together(x: ExecContext, changes: Sequence[tuple[int, Any]], run: Any) -> Any:
-    """Run the changes in order, their RETURNING rows kept by number; then `run`, the statement itself."""
+    """Run the CTEs in order, storing their RETURNING rows by number, and then `run`, the main statement."""
     txn = x.txn
-    assert txn is not None  # a statement that changes data is not run without
+    assert txn is not None  # DML always has a transaction
     waiting = CteWriteBuffer(txn)
     x.txn = waiting  # type: ignore[assignment]
     for number, cte in changes:

@@ -1,12 +1,12 @@
-"""What a leaseholder answers in place of single rows: whole pages of them, or their groups with partial aggregates.
+"""Pushdown: a leaseholder returns whole pages of rows, or groups with partial aggregates, instead of single rows.
 
-The values of many rows are joined into one array and read by one call, of which only the columns used are made; the
-rest of the work is one generated function a page. So a row costs little more than the engine's step to it.
+The values of many rows are joined into one array and decoded by one call, which builds only the columns that are used.
+One generated function for each page does the rest. So a row costs little more than the engine's step to it.
 
 Invariants:
-1. Groups of pages combined in key order are what the rows themselves would give: only aggregates whose result does not
-   depend on how rows are divided take part, and none of FLOAT values, whose sums do.
-2. What travels is None, numbers, texts, bytes and arrays of these; a number beyond 64 bits goes as text.
+1. Combining the groups of pages in key order gives the same result as aggregating the rows. So only aggregates that do
+   not depend on how the rows are divided are pushed down, and none over FLOAT values, whose sums do.
+2. Only None, numbers, strings, bytes and arrays of these are sent. A number beyond 64 bits is sent as a string.
 """
 
 from __future__ import annotations
@@ -30,37 +30,37 @@ from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer
 _encode = msgspec.msgpack.Encoder(decimal_format="string").encode
 _decode = msgspec.msgpack.Decoder().decode
 Write = Callable[[Expr], Any]
-"""An expression as a program has it; raises `NotExpressible`."""
+"""Serializes an expression for a program, or raises `NotExpressible`."""
 SLOW_ROWS_MAX: Final = 16
 _SLOW: Final = ("~", "~*", "!~", "!~*")
 """Operators that may take a millisecond a row."""
 ROW_BYTES_MIN: Final = 256
-"""A row or group in an answer counts for as much at least, so that the gateway gets some thousand at once. A group with
-texts is counted by the rows it may have them from."""
+"""The least size that a row or group counts for in a response, so that the gateway gets a few thousand at once. A group
+with strings is counted by the size of the rows that they may come from."""
 
 
 class Rows(msgspec.Struct, frozen=True):
-    """The rows themselves."""
+    """Asks the leaseholder for pages of rows."""
 
     def write(self, write: Write) -> list[Any]:
-        """The form's part of a program."""
+        """Serialize this request for a program."""
         return ["rows"]
 
 
 class Groups(msgspec.Struct, frozen=True):
-    """Groups by keys, with the aggregates' states."""
+    """Asks the leaseholder for groups with the partial states of their aggregates."""
 
     keys: tuple[Expr, ...]
     aggregates: tuple[Aggregate, ...]
 
     def write(self, write: Write) -> list[Any]:
-        """The form's part of a program."""
+        """Serialize this request for a program."""
         aggregates = [[a.name, *(write(arg) for arg in a.args)] for a in self.aggregates]
         return ["groups", [write(key) for key in self.keys], aggregates]
 
 
 def can_digest(keys: Sequence[Expr], aggregates: Sequence[Aggregate]) -> bool:
-    """Whether these groups can be made in parts."""
+    """Return whether these groups can be computed as partial aggregates."""
     return all(_is_key(key.type) for key in keys) and all(
         a.spec.combine is not None
         and not (a.distinct or a.order_by or a.filter is not None)
@@ -73,7 +73,7 @@ def _is_key(type_: SqlType) -> bool:
     return group_key(type_) is None and type_.kind in ("int", "bool", "str", "bytes", "uuid")
 
 
-# --- states on their way
+# --- serialized states
 
 
 def _sendable(state: Any) -> Any:
@@ -83,7 +83,7 @@ def _sendable(state: Any) -> Any:
 
 
 def _received(state: Any) -> Any:
-    """The state of an aggregate of numbers."""
+    """Deserialize the state of an aggregate over NUMERIC values."""
     if type(state) is list:
         return [_received(part) for part in state]
     return Decimal(state) if type(state) is str else state
@@ -96,7 +96,7 @@ def _received_int(state: Any) -> Any:
 
 
 def state_reader(aggregate: Aggregate) -> Callable[[Any], Any] | None:
-    """What makes a state of what travelled; None: it is one."""
+    """Return the function that deserializes an aggregate's state, or None if it needs none."""
     kinds = {arg.type.kind for arg in aggregate.args}
     if kinds == {"decimal"} or aggregate.name.startswith(("var", "stddev")):
         return _received
@@ -113,7 +113,7 @@ def compile_digest(
     answer: list[Any],
     read: Callable[[Any], Expr],
 ) -> Callable[[Sequence[Any]], ScanReducer]:
-    """`(parameters) -> Digester` of a program's shape."""
+    """Compile a program's shape to `(parameters) -> ScanReducer`."""
     form, *rest = answer
     if form == "rows" and not conditions:
         return lambda p: ScanReducer(_all_rows)
@@ -179,7 +179,7 @@ Calls = list[tuple[str, list[Expr]]]
 
 
 def _initial(gen: Codegen, calls: Calls) -> str:
-    """Source of the states of a new group."""
+    """Return the source of the initial states of a group."""
     parts = []
     for name, args in calls:
         state = resolve_aggregate(name, [a.type for a in args]).init()
@@ -192,7 +192,7 @@ def _copied(state: Any) -> Callable[[], Any]:
 
 
 def _total_lines(gen: Codegen, conditions: list[Expr], calls: Calls, reads: bool) -> list[str]:
-    """Without keys: an aggregate at a time, of all rows at once."""
+    """Generate an aggregation without keys, which computes one aggregate at a time over all rows of a page."""
     condition = f" if {gen.condition(conditions)}" if conditions else ""
     lines = [f"s = {_initial(gen, calls)}", "def take(page):"]
     if reads:
@@ -254,6 +254,6 @@ def _groups_lines(gen: Codegen, conditions: list[Expr], keys: list[Expr], calls:
 
 
 def read_groups(answer: bytes) -> list[list[Any]]:
-    """Keys and states of each group of a page."""
+    """Return the keys and states of each group of a page."""
     groups: list[list[Any]] = _decode(answer)
     return groups

@@ -1,8 +1,8 @@
-"""READ COMMITTED: each statement reads a snapshot of its own, and locks only the rows that it changes or asks to lock.
+"""READ COMMITTED: each statement reads its own snapshot, and locks only the rows that it modifies or asks to lock.
 
-Those are chosen at the snapshot, then locked. If one has changed in between, the choice is made again at a later
-snapshot, with the locks kept; so the statement does what it would have done had it begun then. Unique keys and foreign
-keys are checked under locks at every level.
+Those rows are chosen at the snapshot and then locked. If one has changed in between, they are chosen again at a later
+snapshot, and the locks stay. So the statement acts as if it had begun then. Unique keys and foreign keys are checked
+under locks at every isolation level.
 """
 
 from __future__ import annotations
@@ -23,16 +23,15 @@ _STRONGEST_FIRST: Final = sorted(Lock, reverse=True)[:-1]
 
 
 class StatementView:
-    """A statement's snapshot, with the transaction's own writes over it."""
+    """A statement's snapshot, with the transaction's own writes applied."""
 
     def __init__(self, txn: Txn) -> None:
         self.txn = txn
         self._glance = txn.glance(at_once=True)
         self._wanted: dict[Lock, dict[bytes, bytes]] | None = None
-        """While rows are chosen: what was read with a lock."""
+        """The keys and values that were read with a lock, while `choose` runs."""
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
-        """Values at `keys`."""
         values = await self._glance.get(keys)
         if lock:
             self._want(
@@ -50,14 +49,13 @@ class StatementView:
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        """Pairs in [start, end)."""
         async for pairs in self._glance.scan(start, end, limit=limit, reverse=reverse, program=program):
             if lock:
                 self._want(pairs, lock)
             yield pairs
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
-        """Where the transaction has not written."""
+        """Pushdown is possible in spans that the transaction has not written to."""
         return self._glance.can_push_down(start, end)
 
     def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
@@ -66,8 +64,8 @@ class StatementView:
         self._wanted[lock].update(pairs)
 
     async def choose(self, read: Callable[[], Awaitable[Rows]], keys_of: KeysOf | None = None) -> Rows:
-        """What `read` gives when all that it reads with a lock is locked and unchanged. With `keys_of`, only the rows
-        that it gives are locked."""
+        """Repeat `read` until all that it reads with a lock is locked and unchanged, and return its rows. With
+        `keys_of`, only the returned rows are locked."""
         txn, outer = self.txn, self._wanted
         mark = txn.savepoint()
         held: dict[Lock, set[bytes]] = {lock: set() for lock in _STRONGEST_FIRST}
@@ -79,7 +77,7 @@ class StatementView:
                 for lock, seen in wanted.items():
                     for keys in _pages(rows, keys_of) if keys_of and seen else _pages(list(seen), list):
                         keys = [key for key in keys if key not in held[lock]]
-                        # By their values: where a clock is wrong, a timestamp may not tell (rule T5).
+                        # Compare values, because timestamps can mislead if a clock is wrong (rule T5).
                         same &= await self._locked(keys, lock) == list(map(seen.get, keys))
                         held[lock].update(keys)
                 if same and txn.newest_locked <= (self._glance.timestamp or 0):
@@ -102,7 +100,7 @@ def _pages(items: list[Any], keys_of: Callable[[list[Any]], list[bytes]]) -> Ite
 
 
 class LockAndRecheck(Operator):
-    """Rows that are read with locks. At the other levels reading takes them, and this adds nothing."""
+    """Locks and rechecks its input at READ COMMITTED. At other levels the reads take the locks, and it does nothing."""
 
     __slots__ = ("input", "keys_of")
 
@@ -117,7 +115,7 @@ class LockAndRecheck(Operator):
         before = dict(x.shared)
 
         def read() -> Awaitable[Rows]:
-            x.shared.clear()  # common tables are of the snapshot too
+            x.shared.clear()  # CTEs were read at the old snapshot too
             x.shared.update(before)
             routines_of(x.env).nesting.forget_subqueries()
             return self.input.collect(x)

@@ -1,6 +1,6 @@
-"""Where a partitioned table keeps a row that a foreign key refers to.
+"""Finds the partition that stores a row which a foreign key refers to.
 
-A unique key has the columns of all partition keys below it, so its values alone lead to the partition.
+A unique key includes the columns of all partition keys below it, so its values alone identify the partition.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from txndb.sql.executor.table import table_codec
 
 
 def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Any]) -> bytes | None:
-    """The key in a partition's unique index for these values by name; None if no partition takes them."""
+    """Return the key in a partition's unique index for these values by column name, or None if there is no
+    partition."""
     while table.strategy:
         found = division_of(catalog, table).find([values[part.column] for part in table.partition_key])
         if not found:

@@ -1,10 +1,10 @@
-"""What runs where the rows are: a scan's `program` bytes, and their compilation at the leaseholder.
+"""The part of a scan that is pushed down: its `program` bytes, and their compilation at the leaseholder.
 
 | form | the leaseholder answers |
 |---|---|
 | filter | the rows that pass |
 | rows | a page of them at once, as one array without keys (`txndb.encoding.rows.join_rows`) |
-| groups | the groups found in a page, with the states of their aggregates (`digests`) |
+| groups | the groups found in a page, with the states of their aggregates (`pushdown`) |
 
 A program is msgspec-encoded: the row's kinds and missing-values, the conditions as nested arrays with columns by slot,
 what is answered unless it is a filter, and the parameters' values. Only immutable operators and casts that need no
@@ -57,7 +57,7 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 class NotExpressible(Exception):
-    """The filter cannot run away from the gateway."""
+    """The filter cannot be pushed down to a leaseholder."""
 
 
 def make_program(
@@ -68,7 +68,7 @@ def make_program(
     gen: Codegen,
     answer: Rows | Groups | None = None,
 ) -> Callable[[Sequence[Any], Any], bytes] | None:
-    """`(p, ctx) -> program` for the filters over the index's entries, or None if they cannot be expressed."""
+    """Return `(p, ctx) -> program` for filters over the index's entries, or None if they cannot be pushed down."""
     grouped = (*answer.keys, *answer.aggregates) if isinstance(answer, Groups) else ()
     if not _is_small([*filters, *grouped]):
         return None
@@ -131,7 +131,7 @@ def _unplain(value: Any, kind: str) -> Any:
 
 
 def _is_free(expr: Expr) -> bool:
-    """No column in it: its value is computed once, at the gateway."""
+    """Return whether `expr` uses no column, so that the gateway computes its value once."""
     if isinstance(expr, Col):
         return False
     if isinstance(expr, Call) and expr.volatility == "v":
@@ -226,7 +226,7 @@ def _read_cast(arg: Expr, oid: int, typmod: int) -> Expr:
 
 
 class ProgramCompiler:
-    """Compiles programs; keeps generated code by shape and bound predicates by program."""
+    """Compiles programs. It caches generated code by shape, and bound predicates by program."""
 
     def __init__(self) -> None:
         self._shapes: dict[bytes, Callable[[Sequence[Any]], Predicate | ScanReducer]] = {}

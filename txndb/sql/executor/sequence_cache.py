@@ -70,7 +70,8 @@ class Counter(msgspec.Struct, frozen=True):
         return Counter(max(low, min(value, high)), called, None)
 
     def encode(self, sequence: SequenceDesc, version: int) -> bytes:
-        """What is stored. Members before version 3 know plain numbers only, and go on with the next of those."""
+        """Serialize the counter. Nodes before version 3 know only plain numbers, and continue with the next of
+        those."""
         if self.holders is not None:
             return msgspec.msgpack.encode(self)
         steps, shift = divmod(self.last_value - sequence.start, sequence.increment)
@@ -110,7 +111,7 @@ class BlockQuestion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Peers(Protocol):
-    """The other nodes."""
+    """The interface for asking other nodes about their blocks."""
 
     def members(self) -> list[int]:
         """The ids of all nodes of the cluster."""
@@ -120,7 +121,7 @@ class Peers(Protocol):
 
 
 class _Block:
-    """What a node has of one sequence."""
+    """A node's block of values of one sequence."""
 
     __slots__ = ("definition", "growth", "lease_end_us", "lock", "recalls", "taken_us", "used", "values")
 
@@ -161,13 +162,14 @@ class SequenceCache:
         self._blocks: defaultdict[int, _Block] = defaultdict(_Block)
 
     def cached_value(self, sequence: SequenceDesc) -> int | None:
-        """The next value, if that needs no waiting."""
+        """Return the next value, or None if that would need a wait."""
         block = self._blocks[sequence.id]
         usable = block.is_left(_definition(sequence)) and self._monotonic_us() < block.lease_end_us
         return block.take() if usable else None
 
     async def next_value(self, sequence: SequenceDesc, committed: SequenceDesc) -> int:
-        """The next value, after renewing the lease or taking a block. `committed`: the sequence before own DDL."""
+        """Return the next value, after renewing the lease or taking a block. `committed` is the sequence without the
+        transaction's own DDL."""
         block, definition = self._blocks[sequence.id], _definition(sequence)
         async with block.lock:
             if (value := self.cached_value(sequence)) is not None:

@@ -35,7 +35,6 @@ class SequenceState:
         return self.cache.cached_rowid(floor) or wait(self.cache.next_rowid(floor))
 
     def nextval(self, sequence: SequenceDesc) -> int:
-        """nextval()."""
         value = self.cache.cached_value(sequence)
         if value is None:
             value = wait(self.cache.next_value(sequence, self._committed(sequence)))

@@ -1,4 +1,4 @@
-"""Roughly how much memory rows take: what budgets count."""
+"""Estimates of the memory that rows take, for the memory budgets."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final
 BATCH_BYTES: Final = 1024 * 1024
 """An operator that makes new values ends its batch with the row that exceeds this size."""
 SAMPLE_ROWS: Final = 8
-"""Rows of a batch, or elements of a long array, that are looked at."""
+"""This many rows of a batch, or elements of a long array, are sampled."""
 KEY_LENGTH_MAX: Final = 256
 _SCALARS: Final = frozenset((int, str, bytes, float, bool, type(None)))
 
@@ -29,7 +29,8 @@ def value_bytes(value: Any) -> int:
 
 
 def rows_bytes(rows: Sequence[Any]) -> int:
-    """The memory of a batch, by a few of its rows. The last is always measured, for a wide row ends its batch."""
+    """Estimate the memory of a batch from a sample. The last row is always measured, because a wide row ends a
+    batch."""
     if not rows:
         return 0
     others = len(rows) - 1

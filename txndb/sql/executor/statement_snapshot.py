@@ -1,13 +1,13 @@
-"""The tables as they were when a statement began, while it, its functions and its triggers write to them.
+"""Shows a statement its tables as they were when it began, while it, its functions and its triggers write to them.
 
-A transaction reads its own writes. A statement must not: it would find again the rows that it has made. Most read all
-before they write. For the others every writer of rows tells the statements that are running (`StatementSnapshot.note`),
-and those read through what the rows were before.
+A transaction reads its own writes, but a statement must not find the rows that it has just written (the Halloween
+problem). Most statements read everything before they write. For the others, every writer reports its rows to the
+running statements (`StatementSnapshot.note`), which then read the old versions.
 
 Invariants:
-1. `_before` has, for each key that was written since the beginning, what was there first; so it stays right when a
-   savepoint takes the write back.
-2. What is noted is encoded only when its table is read.
+1. `_before` has the first value of each key that was written since the statement began, so it stays right when a
+   savepoint undoes the write.
+2. Reported rows are encoded only when their table is read.
 """
 
 from __future__ import annotations
@@ -26,22 +26,22 @@ from txndb.txn.keyorder import KeyOrder
 
 
 class StatementSnapshot:
-    """A `ReadView` over another one."""
+    """A `ReadView` that hides the writes to another view since its creation."""
 
     def __init__(self, view: ReadView, owner: object) -> None:
         self.below = view
         self._owner = owner
         self._noted: dict[tuple[bytes, ...], list[tuple[TableCodec, Sequence[Any], Sequence[Any], bool]]] = {}
-        """By the prefixes of a table's indexes."""
+        """The reported writes that are not encoded yet, by the index prefixes of their table."""
         self._before: dict[bytes, bytes | None] = {}
         self._own: set[bytes] = set()
         self._order = KeyOrder()
         self._compile = program_compiler()
         self.tables: set[int] = set()
-        """The ids of those that other statements have written."""
+        """The ids of the tables that other statements have written to."""
 
     def note(self, codec: TableCodec, old: Sequence[Any], new: Sequence[Any], writer: object) -> None:
-        """Rows went and came."""
+        """Record that `writer` has replaced the rows `old` by the rows `new`."""
         prefixes = (
             codec.primary.prefix,
             *[index_prefix(codec.table.id, index.id) for index in codec.table.indexes],
@@ -71,12 +71,12 @@ class StatementSnapshot:
         return key in self._own
 
     def was_written(self, key: bytes) -> bool:
-        """Whether anything has, be it undone since."""
+        """Return whether any statement has written this key, even if the write was undone since."""
         self._catch_up(key)
         return key in self._before
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
-        """Of one table."""
+        """Read keys, which must all belong to one table."""
         values = await self.below.get(keys, lock)
         if keys:
             self._catch_up(keys[0])
@@ -92,7 +92,7 @@ class StatementSnapshot:
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        """Page by page, each asked for anew: its reader may have written meanwhile."""
+        """Scan with a new request for each page, because the consumer may write between pages."""
         left, table = limit or sys.maxsize, start
         while left and start < end:
             wanted = min(left, PAUSE_ROWS)
@@ -118,5 +118,5 @@ class StatementSnapshot:
                 yield key, value
 
     def can_push_down(self, start: bytes, end: bytes) -> bool:
-        """No: a write may come between two pages."""
+        """Pushdown is never possible, because a write may come between two pages."""
         return False

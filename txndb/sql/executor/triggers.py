@@ -1,14 +1,14 @@
-"""When triggers fire.
+"""Fires triggers at these points of a statement.
 
 | triggers | fire |
 |---|---|
 | BEFORE STATEMENT | once for a table and an event, before the statement first does that there |
-| BEFORE ROW, INSTEAD OF | as each row has its turn; they see the rows before it written |
-| AFTER ROW | at the end of the statement, after foreign keys, in the order of the rows; WHEN is asked at once |
-| AFTER STATEMENT | after those |
+| BEFORE ROW, INSTEAD OF | before each row is written; they see the earlier rows |
+| AFTER ROW | at the end of the statement, after foreign keys, in the order of the rows; WHEN is evaluated at once |
+| AFTER STATEMENT | after the AFTER ROW triggers |
 | deferred ones | at the end of the transaction |
 
-Several of one kind fire in the order of their names. What runs their functions is the session's (`env.routines`).
+Several of one kind fire in the order of their names. The session's `RoutineRuntime` runs their functions.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from txndb.sql.types.nested.records import Record, class_of
 
 
 class AfterTriggers:
-    """What one statement has still to fire."""
+    """The AFTER triggers that one statement has yet to fire."""
 
     def __init__(self) -> None:
         self.rows: list[Firing] = []
         self.statements: dict[tuple[int, str], Firing] = {}
         self.transitions: dict[tuple[int, str], tuple[list[Record], list[Record]]] = {}
-        """By table and event, once its BEFORE STATEMENT triggers have fired."""
+        """The transition tables by table and event. An entry exists once the BEFORE STATEMENT triggers have fired."""
 
     async def fire(self, x: ExecContext) -> None:
-        """The statement has ended."""
+        """Fire or defer the triggers, at the end of the statement."""
         for firing in self.rows:
             trigger = firing.trigger
             if x.deferred.is_deferred(trigger.id, trigger.deferral):
@@ -48,7 +48,7 @@ class AfterTriggers:
 
 
 async def fire_deferred(x: ExecContext, firings: Iterable[Firing]) -> None:
-    """Those whose triggers are still there."""
+    """Fire the deferred triggers that have not been dropped."""
     for firing in firings:
         table = x.catalog.by_id(firing.table.id)
         if isinstance(table, TableDesc) and any(t.id == firing.trigger.id for t in table.triggers):
@@ -56,8 +56,8 @@ async def fire_deferred(x: ExecContext, firings: Iterable[Firing]) -> None:
 
 
 class Triggers:
-    """Those of one table for one event, in one run of a statement. `assigned`: the columns that an UPDATE names.
-    In a family the table that is `named` has the statement's part, and each member that of its `rows`."""
+    """The triggers of one table for one event, in one execution. `assigned` has the columns that an UPDATE sets.
+    `named` selects the statement triggers and `rows` the row triggers, which a hierarchy has on different tables."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Triggers:
         self._routines = routines_of(x.env)
         self._table, self._event = table, event
         if x.changed is None:
-            x.changed = []  # so that the statement is settled
+            x.changed = []  # so that the end-of-statement checks run
         if x.work.triggers is None:
             x.work.triggers = AfterTriggers()
         self._after: AfterTriggers = x.work.triggers
@@ -96,7 +96,7 @@ class Triggers:
             for column in columns
             if (column.domain_id or column.fields) and column.generated is None
         }
-        """The columns of domains: what a trigger puts there is tested, however it has made its row."""
+        """The columns with domain constraints, which are checked again if a trigger assigns to them."""
         self._made = class_of(as_fields(columns))
 
     def _record(self, row: Row | None) -> Record | None:
@@ -118,14 +118,14 @@ class Triggers:
         return self._due([t for t in self._all if not t.for_each_row and t.timing == timing], None, None)
 
     def begin(self) -> None:
-        """Before any row."""
+        """Fire the BEFORE STATEMENT triggers, unless the statement has already done so."""
         if (self._table.id, self._event) not in self._after.transitions:
             self._after.transitions[self._table.id, self._event] = [], []
             for firing in self._of_statement("BEFORE"):
                 self._routines.fire(firing)
 
     def before(self, old: Row | None, new: Row | None) -> Row | None:
-        """The row to write, or to delete; None if a trigger says to leave it."""
+        """Fire the BEFORE ROW and INSTEAD OF triggers; return the row to write or delete, or None to skip it."""
         if not self.before_rows:
             return new or old
         if new is not None and self._generated:  # they are computed after the triggers
@@ -148,7 +148,7 @@ class Triggers:
         return tuple(cells)
 
     def after(self, old: Row | None, new: Row | None) -> None:
-        """A row was written."""
+        """Queue the AFTER ROW triggers of a written row, and add it to the transition tables."""
         if self._after_rows or self._keeps_rows:
             records = self._record(new), self._record(old)
             self._after.rows += self._due(self._after_rows, *records)
@@ -157,6 +157,6 @@ class Triggers:
                     rows.append(record)
 
     def end(self) -> None:
-        """After all rows."""
+        """Queue the AFTER STATEMENT triggers."""
         for firing in self._of_statement("AFTER"):
             self._after.statements[firing.trigger.id, self._event] = firing

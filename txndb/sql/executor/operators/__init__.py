@@ -1,1 +1,1 @@
-"""What gives rows: scans, joins, sorts, groups. Each hands batches to the one above it."""
+"""The operators: scans, joins, sorts and aggregates. Each passes batches of rows to the one above it."""

@@ -1,4 +1,4 @@
-"""Grouping and aggregation, by hash; when the input is sorted by the keys, groups are given out as they end."""
+"""Hash aggregation. If the input is sorted by the keys, each group is emitted as soon as it ends."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from txndb.sql.types import group_key, sort_key
 
 
 class Compiler(Protocol):
-    """What compiling aggregates needs of the builder."""
+    """The part of the builder that compiles aggregates."""
 
     def gen(self, node: ph.Physical | None = None) -> Codegen:
-        """A code generator over an operator's rows."""
+        """Return a code generator for the rows of `node`."""
 
 
 class _Spec:
-    """One aggregate: arguments by batch, its functions, and what DISTINCT, FILTER and ORDER BY add."""
+    """A compiled aggregate call, with its DISTINCT, FILTER and ORDER BY."""
 
     __slots__ = (
         "args",
@@ -77,12 +77,12 @@ class _Spec:
         """Whether a group grows with its rows."""
 
     def start(self) -> list[Any]:
-        """A group's cell: state, distinct values seen, values waiting for the order."""
+        """Return the cell of a new group: the state, the distinct values seen, and the values that await sorting."""
         seen: Any = set() if self.distinct_key is not None else None
         return [self.init(), seen, [] if self.order is not None else None]
 
     def feed(self, cell: list[Any], values: Sequence[Any], orders: Sequence[Any] | None) -> None:
-        """Take the group's values of one batch."""
+        """Add a group's values from one batch."""
         if self.strict and self.many:
             if self.many == 1:
                 keep = [i for i, v in enumerate(values) if v is not None]
@@ -101,7 +101,7 @@ class _Spec:
             self._steps(cell, values)
 
     def _distinct(self, seen: set[Any], values: Sequence[Any]) -> list[int]:
-        """The places of the values not seen before."""
+        """Return the indexes of the values that were not seen before."""
         fresh = []
         assert self.distinct_key is not None
         for i, value in enumerate(values):
@@ -164,18 +164,18 @@ def _order_keys(builder: Compiler, below: ph.Physical, order: Sequence[Any]) -> 
 Groups = dict[Any, tuple[Any, list[list[Any]]]]
 GROUP_BYTES: Final = 250
 STATE_BYTES: Final = 50
-"""What a group and the state of an aggregate take in memory, roughly."""
+"""The approximate memory of a group, and of the state of one aggregate."""
 
 
 async def _parts(hold: MemoryAccount, refs: list[Ref]) -> AsyncIterator[Rows]:
-    """Rows that were put aside."""
+    """Read spilled rows back."""
     for ref in refs:
         rows: Rows = await hold.read(ref)
         yield rows
 
 
 class HashAggregate(Operator):
-    """Groups by hash. Without keys: one row, also of no input."""
+    """Groups rows by hash. Without keys it emits one row, even if the input is empty."""
 
     __slots__ = ("input", "keeps_values", "key", "key_values", "ordered", "specs")
 
@@ -201,8 +201,8 @@ class HashAggregate(Operator):
     async def _groups(
         self, x: ExecContext, hold: MemoryAccount, batches: AsyncIterator[Rows], level: int
     ) -> AsyncIterator[Rows]:
-        """The groups of some rows. Once the budget is used up, rows of new groups are put aside, divided by key, and
-        have their turn when the groups at hand are finished."""
+        """Aggregate the batches. Once the budget is used up, the rows of new groups are spilled, partitioned by key,
+        and aggregated after the groups in memory."""
         groups: Groups = {}
         aside: Partitions | None = None
         async for batch in batches:
@@ -238,7 +238,7 @@ class HashAggregate(Operator):
                     yield rows
 
     async def _known(self, x: ExecContext, batch: Rows, groups: Groups, aside: Partitions) -> Rows:
-        """The rows of groups at hand; the others are put aside."""
+        """Return the rows of the groups that are in memory, and spill the others."""
         assert self.key is not None
         known: Rows = []
         for row, key in zip(batch, await x.call(self.key, batch), strict=True):
@@ -250,13 +250,13 @@ class HashAggregate(Operator):
         return known
 
     def _finished(self, groups: Groups) -> Iterator[Rows]:
-        """The rows of finished groups, some thousand at a time."""
+        """Yield the rows of finished groups, a few thousand at a time."""
         cells = iter(groups.items())
         while part := dict(islice(cells, PAUSE_ROWS)):
             yield self._rows(part)
 
     async def _feed(self, batch: Rows, groups: dict[Any, Any], x: ExecContext) -> Any:
-        """Distribute a batch; returns the last row's key."""
+        """Add a batch to its groups, and return the last row's key."""
         members: dict[Any, list[int]] | None = None
         last: Any = ()
         if self.key is None:
@@ -317,8 +317,8 @@ class HashAggregate(Operator):
 
 
 class FinalAggregate(Operator):
-    """Groups of a table's rows that leaseholders make, page by page; here they are combined. Where they may not,
-    `whole` does it all."""
+    """Combines the partial aggregates that leaseholders compute for each page. If pushdown is not possible, `whole`
+    does the aggregation."""
 
     __slots__ = ("key_count", "program", "scan", "specs", "whole")
 
@@ -350,7 +350,7 @@ class FinalAggregate(Operator):
                 each = GROUP_BYTES + STATE_BYTES * len(self.specs) + len(answer) // max(1, len(found_groups))
                 if full := hold.add((len(groups) - before) * each):
                     break
-        if full:  # nothing was given yet: the rows themselves can be put aside
+        if full:  # nothing was emitted yet, so start over with the operator that can spill
             groups.clear()
             async for rows in self.whole.batches(x):
                 yield rows
@@ -367,7 +367,7 @@ class FinalAggregate(Operator):
             await x.give_way(len(part))
 
     def _combine(self, groups: dict[Any, list[Any]], found: list[list[Any]]) -> None:
-        """Take the groups of one page in."""
+        """Merge the partial groups of one page into `groups`."""
         count = self.key_count
         readers = [(at, read) for at, (_, read) in enumerate(self.specs) if read is not None]
         combine = [spec.combine for spec, _ in self.specs]
@@ -385,7 +385,7 @@ class FinalAggregate(Operator):
 def aggregate_operator(
     builder: Compiler, node: ph.HashAggregate, below: Operator, key: Batch | None
 ) -> Operator:
-    """The operator of a physical aggregation over the built input; `key` gives hashable group keys."""
+    """Build the operator of an aggregation over its built input. `key` computes hashable group keys."""
     key_values = batch_project(builder.gen(node.input), node.keys) if node.keys else None
     specs = [_Spec(builder, node.input, a) for a in node.aggregates]
     return HashAggregate(below, key, key_values, specs, node.ordered)

@@ -1,4 +1,4 @@
-"""The rows of a family's members, one table after the other."""
+"""The scan of a partitioned table or an inheritance hierarchy, one child after the other."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from txndb.sql.optimizer.partition_pruning import Pruning
 
 
 class Append(Operator):
-    """`values`: what `pruning` decides by."""
+    """Emits the rows of the children that are not pruned. `values` computes the values that `pruning` depends on."""
 
     __slots__ = ("members", "pruning", "values")
 

@@ -1,4 +1,4 @@
-"""Subqueries: run for each outer row, once for all, or once and looked up by key."""
+"""Subqueries. They run once for each outer row, once in all, or once as a hashed subplan."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from txndb.sql.plan.expr import Failure, MemberSet
 
 RUNS_WITHOUT_INDEX: Final = 1
 RUNS_BY_INDEX: Final = 1000
-"""Beyond so many outer rows a subquery is read whole, and looked up by key: each run by an index is a request."""
+"""Beyond this many outer rows a subquery is read whole and hashed, because each run through an index is a request."""
 _NOBODY: Final = MemberSet([])
 
 
 class KeyedRows:
-    """What EXISTS or IN asks of all outer rows, from one run of the subquery: its rows by key."""
+    """A hashed subplan: it answers EXISTS or IN for all outer rows from one run of the subquery."""
 
     def __init__(self, subplan: Operator, kind: str, inner: Batch, outer: Batch, indexed: bool) -> None:
         self.subplan = subplan
@@ -29,10 +29,10 @@ class KeyedRows:
         self.inner = inner
         self.outer = outer
         self.after = RUNS_BY_INDEX if indexed else RUNS_WITHOUT_INDEX
-        """Outer rows up to which the subquery runs for each."""
+        """Up to this many outer rows, the subquery runs once for each."""
 
     async def read(self, x: ExecContext, hold: MemoryAccount, table: dict[Any, Any]) -> bool:
-        """Replace what `table` holds by the values of all keys, unless it did so before; False if they are too many."""
+        """Fill `table` with the result for each key, unless that was done before. Return False if it does not fit."""
         if self in table:
             return True
         table.clear()
@@ -55,15 +55,15 @@ class KeyedRows:
         return True
 
     async def answer(self, x: ExecContext, batch: Rows, table: dict[Any, Any]) -> Rows:
-        """The outer rows, each with its value."""
+        """Return the outer rows, each extended by its result."""
         keys = await x.call(self.outer, batch)
         find, nothing = table.get, False if self.kind == "exists" else _NOBODY
         return [(*row, find(key, nothing)) for row, key in zip(batch, keys, strict=True)]
 
 
 class Apply(Operator):
-    """A subplan per row, memoised by the outer values it reads: by their form too where equal ones may have several.
-    With `again` it is run for each row."""
+    """Runs a subplan once for each distinct set of outer values, or with `again` once for each row. With `forms`,
+    equal values that are written differently, such as 1.0 and 1.00, count as distinct."""
 
     __slots__ = (
         "again",
@@ -96,7 +96,7 @@ class Apply(Operator):
         self.may_fail = may_fail
         """See `logical.Apply`."""
         self.first = first
-        """The place of the parameter that has its value before the input runs."""
+        """For an init plan: the slot of the parameter that is set before the input runs."""
         self.keyed = keyed
         self.again = again
         self.forms = forms
@@ -106,7 +106,7 @@ class Apply(Operator):
         self.outer = outer
         self.slots = tuple(slots)
         self.width = width
-        """Columns of the subplan."""
+        """The number of columns of the subplan."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         memo: dict[Any, Any] = {}
@@ -129,20 +129,20 @@ class Apply(Operator):
     async def _by_key(
         self, keyed: KeyedRows, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
     ) -> Rows | None:
-        """None where it has to go row by row."""
+        """Answer a batch from the hashed subplan, or return None if it has to be done row by row."""
         try:
             return await keyed.answer(x, batch, memo) if await keyed.read(x, hold, memo) else None
         except SqlError as error:
             if not _comes_of_data(error):
                 raise
-            memo.clear()  # it may be of a row that no outer one asks for
+            memo.clear()  # the error may come from a row that no outer row matches
             hold.clear()
             return None
 
     async def _each(
         self, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
     ) -> AsyncIterator[Rows]:
-        """Row by row. The results of a correlated subquery are forgotten when they exceed the budget."""
+        """Run the subplan row by row. The cached results are dropped when they exceed the budget."""
         lateral = self.kind.startswith("lateral")
         keys = self.outer(batch, x.params, x.env) if self.outer is not None else [()] * len(batch)
         out: Rows = []

@@ -1,8 +1,8 @@
-"""Physical operators as running code: rows in batches, an operator pulls from the ones below.
+"""The base of operators, and the simple ones. An operator pulls batches of rows from its inputs.
 
-`collect` gives all rows at once and is what short plans use (few awaits); `batches` streams. An operator implements one
-and inherits the other. A batch is a list of tuples and is never changed by whoever receives it. An
-operator that makes new values bounds its batches by their bytes (`sizes.BATCH_BYTES`).
+`collect` returns all rows at once, which saves awaits in short plans; `batches` streams them. An operator implements
+one and inherits the other. A batch is a list of tuples, and its consumer never changes it. An operator that makes new
+values limits the bytes of its batches (`sizes.BATCH_BYTES`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Rows = list[Row]
 
 
 class Operator:
-    """Base: at least one of the two is overridden."""
+    """An operator. A subclass overrides `collect`, `batches` or both."""
 
     __slots__ = ()
 
@@ -30,21 +30,21 @@ class Operator:
         return type(self).batches is not Operator.batches
 
     async def collect(self, x: ExecContext) -> Rows:
-        """All rows."""
+        """Return all rows."""
         rows: Rows = []
         async for batch in self.batches(x):
             rows += batch
         return rows
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        """Rows in batches."""
+        """Yield the rows in batches."""
         rows = await self.collect(x)
         for at in range(0, len(rows), PAUSE_ROWS):
             yield rows[at : at + PAUSE_ROWS]
             await x.give_way(0)
 
     async def after(self, x: ExecContext, skip: int) -> AsyncIterator[Rows]:
-        """Rows in batches, without the first `skip`."""
+        """Yield the rows in batches, without the first `skip`."""
         async for batch in self.batches(x):
             if skip < len(batch):
                 yield batch[skip:] if skip else batch
@@ -52,7 +52,7 @@ class Operator:
 
 
 class Constant(Operator):
-    """Rows of expressions."""
+    """Emits rows that are computed from expressions without columns."""
 
     __slots__ = ("make",)
 
@@ -65,7 +65,7 @@ class Constant(Operator):
 
 
 class Generated(Operator):
-    """Rows that a function makes one by one."""
+    """Emits the rows that a function generates on demand."""
 
     __slots__ = ("make",)
 
@@ -80,7 +80,7 @@ class Generated(Operator):
 
 
 class Filter(Operator):
-    """Rows that pass."""
+    """Emits the rows that satisfy a condition."""
 
     __slots__ = ("input", "keep")
 
@@ -105,7 +105,7 @@ class Filter(Operator):
 
 
 class OneTimeFilter(Operator):
-    """All rows or none: the condition is of no row."""
+    """Emits all rows or none, by a condition that does not depend on the row."""
 
     __slots__ = ("input", "open")
 
@@ -120,7 +120,7 @@ class OneTimeFilter(Operator):
 
 
 class Project(Operator):
-    """New rows."""
+    """Computes a new row from each input row."""
 
     __slots__ = ("input", "make")
 
@@ -145,7 +145,7 @@ class Project(Operator):
 
 
 class WideProject(Operator):
-    """New rows whose values may be of any size: one batch of the input may become many."""
+    """A projection whose values may be of any size, so one input batch may become many."""
 
     __slots__ = ("input", "make")
 
@@ -163,7 +163,7 @@ class WideProject(Operator):
 
 
 class Limit(Operator):
-    """Skips, then passes so many. Bounds: `(r, p, ctx) -> (limit, offset)`."""
+    """Applies OFFSET and LIMIT. `bounds` is `(r, p, ctx) -> (limit, offset)`."""
 
     __slots__ = ("bounds", "input")
 
@@ -188,7 +188,7 @@ class Limit(Operator):
 
 
 def check_bound(value: int | None, name: str) -> int | None:
-    """LIMIT's and OFFSET's value; negative is an error."""
+    """Return the value of a LIMIT or OFFSET; raise an error if it is negative."""
     if value is not None and value < 0:
         code = "2201W" if name == "LIMIT" else "2201X"
         raise sql_error(code, f"{name} must not be negative")
@@ -196,7 +196,7 @@ def check_bound(value: int | None, name: str) -> int | None:
 
 
 class UnionAll(Operator):
-    """The rows of one input, then those of the other."""
+    """Emits the rows of each input in turn."""
 
     __slots__ = ("inputs",)
 
@@ -211,7 +211,7 @@ class UnionAll(Operator):
 
 
 class Shared(Operator):
-    """Rows that are made at their first use in a statement."""
+    """A CTE, which is materialized at its first use in a statement."""
 
     __slots__ = ("input", "number")
 

@@ -14,8 +14,8 @@ from txndb.sql.executor.sizes import rows_bytes
 
 
 class Distinct(Operator):
-    """First row of each key. Once the budget is used up, rows of new keys are put aside, divided by key; each part is
-    looked through by itself, and what is left of all is put back into its turn."""
+    """Emits the first row of each key. Once the budget is used up, the rows of new keys are spilled, partitioned by
+    key. Each partition is deduplicated separately, and the results are merged back into input order."""
 
     __slots__ = ("input", "key")
 
@@ -57,7 +57,7 @@ class Distinct(Operator):
 
 
 async def _first(x: ExecContext, hold: Any, refs: Any) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-    """The first row of each key of one part, with its turn."""
+    """Yield the first row of each key of one partition, with its position in the input."""
     seen: set[Any] = set()
     for ref in refs:
         turns: list[Any] = []

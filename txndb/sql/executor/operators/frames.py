@@ -1,6 +1,6 @@
-"""The frames of a window: for each row of a partition the first and last row that its functions see.
+"""Window frames: for each row of a partition, the first and last row that its functions see.
 
-Rows lie in order, so both ends only ever move forward, and one pass finds all.
+The rows are sorted, so both ends only move forward, and one pass finds all frames.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from txndb.sql.plan.expr import Frame
 from txndb.sql.types.datetime import interval
 
 Spans = tuple[tuple[int, int], ...]
-"""[first, last) of the rows that are seen, mostly one."""
+"""The [first, last) ranges of rows in a frame. Without EXCLUDE there is at most one."""
 
 
 class Partition:
-    """Rows of one partition, in order, and which of them are peers."""
+    """The sorted rows of one partition, and their peer groups."""
 
     __slots__ = ("ends", "groups", "rows", "starts")
 
     def __init__(self, rows: list[Any], peers: Sequence[Any] | None) -> None:
         self.rows = rows
         self.starts: list[int] = [0]
-        """Where each group of peers begins."""
+        """The index at which each peer group begins."""
         self.groups: list[int] = []
-        """Of each row, the number of its group."""
+        """The number of each row's peer group."""
         if peers is None:
             self.groups = [0] * len(rows)
         else:
@@ -37,11 +37,11 @@ class Partition:
                     self.starts.append(place)
                 self.groups.append(number)
         self.ends = [*self.starts[1:], len(rows)]
-        """Where each group ends."""
+        """The index at which each peer group ends."""
 
 
 class Ranges:
-    """With RANGE and distances: what rows are compared by, and the two ends of each row's frame."""
+    """For RANGE with offsets: each row's ordering value, and the values at the two ends of its frame."""
 
     __slots__ = ("descending", "highs", "lows", "values")
 
@@ -52,7 +52,7 @@ class Ranges:
 
 
 def checked(frame: Frame, distances: Sequence[Any]) -> tuple[Any, Any]:
-    """The distances of a frame's ends, given by the statement."""
+    """Validate and return the offsets of a frame's two ends."""
     for distance, bound, end in zip(
         distances, (frame.first, frame.last), ("starting", "ending"), strict=True
     ):
@@ -71,7 +71,7 @@ def checked(frame: Frame, distances: Sequence[Any]) -> tuple[Any, Any]:
 def frames(
     frame: Frame, part: Partition, distances: tuple[Any, Any], ranges: Ranges | None
 ) -> Iterator[Spans]:
-    """The spans of each row, in order."""
+    """Yield the frame of each row, in order."""
     firsts = _ends(frame, frame.start, part, distances[0], ranges, last=False)
     lasts = _ends(frame, frame.end, part, distances[1], ranges, last=True)
     for place, (first, last) in enumerate(zip(firsts, lasts, strict=True)):
@@ -95,7 +95,7 @@ def _without(exclude: str, part: Partition, place: int, first: int, last: int) -
 def _ends(
     frame: Frame, kind: str, part: Partition, distance: Any, ranges: Ranges | None, *, last: bool
 ) -> Iterator[int]:
-    """One end of each row's frame: its first row, or the one behind its last."""
+    """Return one end of each row's frame: the index of its first row, or the index after its last."""
     count, groups = len(part.rows), part.groups
     if kind.startswith("unbounded"):
         return iter([count if last else 0] * count)
@@ -123,7 +123,7 @@ def _edge(part: Partition, group: int, last: bool) -> int:
 
 
 def _by_value(part: Partition, ranges: Ranges, *, last: bool) -> Iterator[int]:
-    """NULLs are at no distance from anything but each other."""
+    """Find one end of each RANGE frame with an offset. The frame of a NULL ends at the edge of its peer group."""
     values = ranges.values
     limits = ranges.highs if last else ranges.lows
     known = [place for place, value in enumerate(values) if value is not None]
@@ -141,7 +141,7 @@ def _by_value(part: Partition, ranges: Ranges, *, last: bool) -> Iterator[int]:
 
 
 def _beyond(descending: bool, last: bool) -> Callable[[Any, Any], bool]:
-    """Whether a value is the first that is (not any more) within the limit."""
+    """Return the test for whether a value has reached the start of a frame, or with `last`, has passed its end."""
     if last:
         return (lambda value, limit: value < limit) if descending else (lambda value, limit: value > limit)
     return (lambda value, limit: value <= limit) if descending else (lambda value, limit: value >= limit)

@@ -20,8 +20,8 @@ FETCHED_ROWS: Final = 256
 
 
 class InvertedScan(Operator):
-    """The rows that have the rarest term of an alternative, and pass `keep`. In a transaction the lock on that
-    term's entries keeps away whatever else would pass."""
+    """Emits the rows that have the rarest term of an alternative and pass `keep`. In a transaction, the lock on that
+    term's entries blocks the writers of any other row that would pass."""
 
     __slots__ = ("fetcher", "index", "keep", "lock", "search", "table", "value", "whole")
 
@@ -65,7 +65,7 @@ class InvertedScan(Operator):
 
 
 async def _rarest(x: ExecContext, starts: list[bytes]) -> bytes:
-    """By their first entries: the fewest, or those that reach farthest into the table."""
+    """Choose the rarest term by a sample of entries: the one with the fewest, or whose sample reaches farthest."""
     if len(starts) == 1:
         return starts[0]
     tried: list[tuple[int, bytes, bytes]] = []

@@ -1,4 +1,4 @@
-"""Joins of two inputs: by hash, and every row with every row."""
+"""Hash joins and nested loop joins."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Condition = Callable[[Row, Sequence[Any], Any], bool]
 
 
 class HashJoin(Operator):
-    """The right side hashed by key, the left probes. Keys are values (one key) or tuples; NULL matches nothing."""
+    """Hashes the right input and probes it with the left. A key is one value or a tuple; NULL matches nothing."""
 
     __slots__ = (
         "condition",
@@ -46,7 +46,7 @@ class HashJoin(Operator):
         self.right = right
         self.kind = kind
         self.unread = False
-        """Whether its rows are only counted: then they may be empty."""
+        """Whether the consumer only counts the rows, so that they may be empty tuples."""
         self.left_key = left_key
         self.right_key = right_key
         self.left_width = left_width
@@ -89,7 +89,7 @@ class HashJoin(Operator):
     async def _probe(
         self, x: ExecContext, table: Table, batch: Rows, keys: list[Any]
     ) -> AsyncIterator[tuple[Rows, list[int]]]:
-        """The joined rows of some left rows, and the place of each one's left row."""
+        """Yield the joined rows for a left batch, and the index of each one's left row."""
         if table.plain:
             async for rows in self._probe_plain(x, table, batch, keys):
                 yield rows, []
@@ -158,8 +158,8 @@ class HashJoin(Operator):
     async def _in_parts(
         self, x: ExecContext, hold: MemoryAccount, right: Rows, stream: AsyncIterator[Rows]
     ) -> AsyncIterator[Rows]:
-        """More right rows than the budget allows: both sides are divided by key, and joined part by part. What comes
-        of it is put back into the left's order."""
+        """Join a right input that exceeds the budget: partition both inputs by key, join each pair of partitions, and
+        merge the results back into the order of the left input."""
         rights, lefts = Partitions(hold), Partitions(hold)
         count = 0
         more: Rows | None = right
@@ -192,7 +192,7 @@ class HashJoin(Operator):
     async def _part(
         self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], count: int
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-        """The joined rows of one part, each with the number of its left row; those of the right alone come last."""
+        """Yield the joined rows of one partition, each with its left row's number. Unmatched right rows come last."""
         given: list[Any] = []
         for ref in rights:
             given += await hold.read(ref)
@@ -215,8 +215,8 @@ class HashJoin(Operator):
 
 
 class Table:
-    """The right rows by key. `plain`: nothing is asked of them but their key, so that rows are found at once instead of
-    their places."""
+    """The hash table of right rows. With `plain`, only the keys decide a match, so it maps them to rows directly
+    instead of to indexes."""
 
     __slots__ = ("first", "matched", "more", "places", "plain", "rows")
 
@@ -230,7 +230,7 @@ class Table:
         self.matched = bytearray() if full else None
 
     def add(self, rows: Rows, keys: list[Any]) -> None:
-        """Some more of them."""
+        """Add rows under their keys."""
         if self.plain:
             first = self.first
             for key, row in zip(keys, rows, strict=True):
@@ -250,7 +250,7 @@ class Table:
 
 
 class LoopJoin(Operator):
-    """Every left row with every right row."""
+    """A nested loop join, which compares every left row with every right row."""
 
     __slots__ = ("condition", "kind", "left", "left_width", "right", "right_width")
 

@@ -1,10 +1,10 @@
-"""SKIP LOCKED and NOWAIT: rows are chosen without locks, then locked one by one, as many as are wanted.
+"""SKIP LOCKED and NOWAIT: rows are chosen without locks, and then as many as are wanted are locked.
 
-So a worker takes the first free job of a queue, and the others stay free, whatever order the query asks for. A row that
-has changed since it was chosen may not be meant any more: then the query looks again, with what it has locked so far.
+So a worker takes the first free job of a queue and leaves the others free, whatever the query's order. A row that has
+changed since it was chosen may no longer qualify. The query then runs again, and keeps the locks that it has.
 
-Only the scans of the tables that the clause names read without locks (`rowlocks.ScanLocking`). At SERIALIZABLE that is
-allowed for SKIP LOCKED alone (rule K8), so there the scans of a table with NOWAIT lock their rows themselves.
+Only the scans of the tables that the clause names read without locks (`locking_scan.ScanLocking`). At SERIALIZABLE that
+is allowed only for SKIP LOCKED (rule K8), so there the scans of a table with NOWAIT lock their own rows.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ from txndb.sql.plan.logical import LockTarget
 from txndb.txn.api import Claim, Lock, Txn
 
 AT_ONCE: Final = 64
-"""Rows that are claimed in one request, where so many are wanted."""
+"""At most this many rows are claimed in one request."""
 LOOKS_MAX: Final = 20
 
 
 class Target:
-    """A table whose rows are locked, and where their keys are in a row."""
+    """A table whose rows are locked, and the slots of their keys in an input row."""
 
     def __init__(self, target: LockTarget, slots: Sequence[int]) -> None:
         self.table, self.lock, self.nowait = target.table, target.lock, target.nowait
         self.slots = slots
 
     async def claim(self, catalog: Catalog, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
-        """Lock the rows that are free. With NOWAIT a row that is not is an error."""
+        """Lock the rows that are free. With NOWAIT, a row that is locked by another transaction is an error."""
         keys = self._keys(catalog, rows)
         claims = await txn.claim(keys, self.lock, since)
         if self.lock is Lock.UPDATE:
@@ -63,7 +63,7 @@ class Target:
 
 
 class LockRows(Operator):
-    """Rows that this transaction has locked."""
+    """Locks rows of its input, and emits those that it has locked."""
 
     __slots__ = ("input", "targets", "wanted")
 
@@ -105,7 +105,7 @@ class LockRows(Operator):
     async def _look(
         self, x: ExecContext, txn: Txn, targets: list[Target], count: int | None
     ) -> tuple[Rows, bool]:
-        """The rows that are locked now, and whether one of those that were chosen has changed meanwhile."""
+        """Run the input once; return the rows that are now locked, and whether a chosen row had changed."""
         view = txn.glance(at_once=True)
         kept: Rows = []
         changed = False

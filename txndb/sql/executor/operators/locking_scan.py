@@ -28,7 +28,7 @@ from txndb.sql.plan.physical import IndexScan
 from txndb.txn.api import KeyValue, Lock, ReadView, Txn
 
 TiesOf = Callable[[Sequence[bytes | None]], list[bytes]]
-"""Returns ties of stored rows."""
+"""A function that returns the ties of stored rows."""
 
 
 def row_is_locked(table: TableDesc) -> LockTimeoutError:
@@ -79,7 +79,7 @@ class ScanLocking:
 
     @property
     def is_needed(self) -> bool:
-        """Whether the statement's own view would not do."""
+        """Whether the scan needs a view other than the statement's."""
         return self.policy != "BLOCK" or self.ties is not None
 
     def context(self, x: ExecContext) -> ExecContext:

@@ -1,4 +1,4 @@
-"""WITH RECURSIVE: round after round, each over the rows that the last one has added."""
+"""WITH RECURSIVE: each iteration runs over the rows that the previous one added."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from txndb.sql.executor.operators.base import Operator, Rows
 
 
 class Recursive(Operator):
-    """`key` tells rows apart; None keeps all. Whoever reads may stop: a LIMIT ends what has no end."""
+    """Removes duplicates by `key`, unless that is None. Rows are made on demand, so a LIMIT ends endless recursion."""
 
     __slots__ = ("base", "key", "number", "step")
 
@@ -27,7 +27,7 @@ class Recursive(Operator):
         while rows:
             for at in range(0, len(rows), PAUSE_ROWS):
                 yield rows[at : at + PAUSE_ROWS]
-            await x.give_way(PAUSE_ROWS // 16)  # a round of one row costs more than a row
+            await x.give_way(PAUSE_ROWS // 16)  # an iteration costs more than its few rows
             outer = x.working.get(self.number)
             x.working[self.number] = rows
             try:
@@ -37,7 +37,7 @@ class Recursive(Operator):
             rows = await self._new(x, made, seen)
 
     async def _new(self, x: ExecContext, rows: Rows, seen: dict[Any, None]) -> Rows:
-        """Those that no round has given yet."""
+        """Return the rows that no iteration has produced yet."""
         if self.key is None:
             return rows
         new: Rows = []
@@ -50,7 +50,7 @@ class Recursive(Operator):
 
 
 class WorkingTable(Operator):
-    """The last round's rows."""
+    """Emits the rows of the previous iteration."""
 
     __slots__ = ("number",)
 

@@ -1,10 +1,9 @@
-"""Reading tables: point gets, spans of an index, and the way from index entries back to rows.
+"""Table access: point lookups, index scans, and the lookup of rows from index entries.
 
-A NULL among the bounds matches nothing (comparison with NULL is never true). In a read-write transaction the span read
-is locked by the view; with `EXCLUSIVE` the chosen rows are locked exclusively (rule K2): for a secondary index its
-entries shared, the rows themselves exclusive.
+A NULL bound matches nothing. In a read-write transaction the view locks the span that is read. With `EXCLUSIVE` the
+chosen rows are locked exclusively (rule K2), while the entries of a secondary index are locked shared.
 
-Nothing volatile comes down here in bounds, filters and limits: the planner sees to that.
+The planner ensures that bounds, filters and limits here contain nothing volatile.
 """
 
 from __future__ import annotations
@@ -32,9 +31,9 @@ Candidates = list[tuple[Row, Rows, bool]]
 Values = Callable[[Any, Sequence[Any], Any], Row]
 
 GET_KEYS_MAX = 2048
-"""Keys fetched by one get when rows are looked up."""
+"""The most keys that one get fetches when rows are looked up."""
 GET_KEYS_FIRST = 64
-"""The same before anything is known about the width of the rows."""
+"""The number of keys in the first get, before the width of the rows is known."""
 GET_BYTES = 8 * BATCH_BYTES
 
 
@@ -62,7 +61,7 @@ class Fetcher:
     async def rows(
         self, x: ExecContext, table: TableCodec, keys: list[bytes], lock: Lock
     ) -> AsyncIterator[Rows]:
-        """The rows with these primary keys."""
+        """Yield the rows with these primary keys."""
         decode = table.decode
         for piece in self.slices(keys):
             yield [decode(value) for value in await self.get(x, piece, lock) if value is not None]
@@ -74,7 +73,7 @@ def _primary_keys(table: TableCodec, index: IndexCodec, entries: Rows) -> list[b
 
 
 class BoundsCode:
-    """`Bounds` compiled: values of the leading columns, the IN list and the range, from parameters (and a row)."""
+    """Compiled `Bounds`: computes the leading column values, the IN list and the range from parameters and a row."""
 
     __slots__ = (
         "count",
@@ -107,7 +106,7 @@ class BoundsCode:
         self.encode_range = index.encoder(self.count + 1) if range_values is not None else self.encode_prefix
 
     def prefixes(self, row: Any, p: Sequence[Any], ctx: Any) -> list[Sequence[Any]]:
-        """The tuples of leading values; none if one is NULL."""
+        """Return the tuples of leading column values, except those with a NULL."""
         values = self.values(row, p, ctx)
         if None in values:
             return []
@@ -121,7 +120,7 @@ class BoundsCode:
         return list(made.values())
 
     def keys(self, row: Any, p: Sequence[Any], ctx: Any) -> list[bytes]:
-        """The keys of a unique index, all of whose columns are given."""
+        """Return the keys to read from a unique index whose columns are all given."""
         encode = self.encode_prefix
         if self.list_values is None:
             values = self.values(row, p, ctx)
@@ -131,7 +130,7 @@ class BoundsCode:
         return sorted({encode(v) for v in self.prefixes(row, p, ctx)})
 
     def spans(self, row: Any, p: Sequence[Any], ctx: Any) -> list[Span]:
-        """The spans to read, in key order."""
+        """Return the spans to read, in key order."""
         if self.range is None:
             if self.count == 0:
                 return [(self.index.start, self.index.end)]
@@ -166,7 +165,7 @@ class BoundsCode:
 
 
 class PointScan(Operator):
-    """Gets of a primary key's rows."""
+    """Reads rows by their whole primary key."""
 
     __slots__ = ("bounds", "fetcher", "keep", "lock", "table")
 
@@ -198,10 +197,10 @@ class PointScan(Operator):
 
 
 class SpanScan(Operator):
-    """Spans of an index; rows come from its entries (`lookup` False) or from the primary index.
+    """Scans spans of an index. Rows come from its entries, or with `lookup` from the primary index.
 
-    `program` builds the filter that runs where the rows are; then `keep` is None. `pages` builds one that answers
-    whole pages; it is used wherever it may be.
+    `program` builds the filter that runs at the leaseholder; if it is set, `keep` is None. `pages` builds a program
+    that returns whole pages, and is preferred wherever pushdown is allowed.
     """
 
     __slots__ = (
@@ -238,7 +237,7 @@ class SpanScan(Operator):
     ) -> None:
         self.fetcher = Fetcher()
         self.used = used
-        """The slots that anybody reads; None: all."""
+        """The slots that are read by any operator above, or None for all."""
         self.table = table
         self.index = index
         self.bounds = bounds
@@ -252,7 +251,7 @@ class SpanScan(Operator):
         self.lock = lock
 
     def digestible(self, x: ExecContext) -> list[Span] | None:
-        """The spans, if leaseholders may answer digests of them."""
+        """Return the spans to read if all of them allow pushdown, else None."""
         spans = self.bounds.spans((), x.params, x.env)
         can_push_down = x.view.can_push_down
         return spans if all([can_push_down(start, end) for start, end in spans]) else None
@@ -279,7 +278,7 @@ class SpanScan(Operator):
         return narrow_decoder(kinds, table.missing if index.primary else (), self.used)
 
     async def _single(self, x: ExecContext) -> AsyncIterator[Rows]:
-        """Row by row."""
+        """Scan with rows that arrive as separate key-value pairs instead of as pages."""
         limit = 0
         if self.limit is not None:
             sums = self.limit((), x.params, x.env)
@@ -301,7 +300,7 @@ class SpanScan(Operator):
                 return
 
     async def _entries(self, x: ExecContext, limit: int) -> AsyncIterator[list[bytes]]:
-        """Values of the index's entries."""
+        """Yield the stored values of the index's entries."""
         lock = Lock.NONE if self.lookup else self.lock
         if self.point:
             found = await x.view.get(self.bounds.keys((), x.params, x.env), lock)
@@ -316,7 +315,7 @@ class SpanScan(Operator):
                 yield [value for _, value in batch]
 
     async def _rows(self, x: ExecContext, limit: int) -> AsyncIterator[Rows]:
-        """The index's entries, or the table's rows that they point to."""
+        """Yield the index's entries, or the table's rows that they point to."""
         decode = self.index.decode if self.lookup or not self.index.primary else self.table.decode
         async for values in self._entries(x, limit):
             entries = [decode(v) for v in values]
@@ -330,7 +329,7 @@ class SpanScan(Operator):
 
 
 async def digests(x: ExecContext, spans: Sequence[Span], program: bytes) -> AsyncIterator[bytes]:
-    """What a program answers, page by page."""
+    """Yield the results of a pushed-down program, page by page."""
     for start, end in spans:
         async for page in x.view.scan(start, end, program=program):
             for _, answer in page:
@@ -338,7 +337,7 @@ async def digests(x: ExecContext, spans: Sequence[Span], program: bytes) -> Asyn
 
 
 class VirtualScan(Operator):
-    """Rows of a virtual table."""
+    """Emits the rows of a virtual table."""
 
     __slots__ = ("fetch", "of_cluster", "of_sequences", "rows")
 
@@ -362,7 +361,7 @@ class VirtualScan(Operator):
 
 
 class LookupJoin(Operator):
-    """For each batch of left rows: the matching inner rows through an index, each distinct key fetched once."""
+    """Looks up the inner rows for each left batch through an index. Each distinct key is fetched once."""
 
     __slots__ = (
         "bounds",

@@ -77,7 +77,7 @@ class SetOperation(Operator):
     async def _part(
         self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref]
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-        """The rows of one part that remain, with their positions."""
+        """Yield the rows of one part that are in the result, with their positions."""
         counts = Counter[Any]()
         for ref in rights:
             counts.update(key for _, key, _ in await hold.read(ref))

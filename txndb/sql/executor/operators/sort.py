@@ -1,12 +1,12 @@
-"""Sorting without a long step: in memory while the budget lasts, in runs that are merged beyond it.
+"""A sort that never blocks the event loop for long, and spills to sorted runs beyond the budget.
 
-In memory, rows are divided by their keys into shares of some thousand (a sample of the keys tells where), each of which
-is sorted by one call of some milliseconds. A share that is skipped is not sorted. Beyond the budget what is in memory
-is written to a scratch file as a sorted run.
+In memory, a sample of the keys gives pivots that divide the rows into buckets ("shares") of a few thousand. Each is
+sorted by one call of a few milliseconds, unless OFFSET skips it. Beyond the budget, the rows in memory are written to a
+scratch file as a sorted run.
 
-To merge runs, all rows below a common border are taken from every run and sorted together, which Python's sort does in
-little more than one comparison a row, for it finds the runs in them. Rows that equal the border go out run by run, so
-that the sort is stable.
+To merge runs, all rows below a common pivot are taken from every run and sorted together. Python's sort finds the runs
+among them, and so needs little more than one comparison a row. Rows that equal the pivot are emitted run by run, which
+keeps the sort stable.
 """
 
 from __future__ import annotations
@@ -25,22 +25,21 @@ from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import rows_bytes
 
 SHARE_ROWS: Final = 4096
-"""A share has about as many rows; twice as many are sorted by one call: some ten milliseconds, where there are two keys
-of text."""
+"""The usual size of a bucket. One call sorts up to twice as many rows, in about ten milliseconds with two text keys."""
 SAMPLES: Final = 16
-"""Keys looked at for each share."""
+"""The number of keys sampled for each bucket."""
 SAMPLE_STRIDE: Final = 0x9E3779B1
 """A prime that spreads the sample, whatever pattern the rows have."""
 MERGED_AT_ONCE: Final = 4096
 FREED_AT_ONCE: Final = 32_768
 KEY_BYTES: Final = 100
-"""A row's sort key in memory; its values are the row's."""
+"""The memory of a row's sort key, which shares its values with the row."""
 Keys = list[list[Any]]
-"""Sort keys of some rows: a list for each pass."""
+"""The sort keys of some rows, as one list for each pass."""
 
 
 class Reversed:
-    """Orders the other way round."""
+    """Wraps a value so that it sorts in reverse."""
 
     __slots__ = ("value",)
 
@@ -58,14 +57,14 @@ class Reversed:
 
 
 class Order:
-    """How rows are sorted: by passes from the last to the first, each of which is (descending, NULLs first). Keys are
-    plain values, which Python compares several times as fast as tuples, and None for NULL."""
+    """A sort order. Each pass is (descending, NULLs first), and passes run from the last to the first. Keys are plain
+    values, which Python compares several times as fast as tuples, and None for NULL."""
 
     def __init__(self, passes: Sequence[tuple[bool, bool]]) -> None:
         self.passes = tuple(passes)
 
     def arrange(self, keys: Keys, count: int) -> list[int]:
-        """The places of so many rows in their order."""
+        """Return the indexes of `count` rows in sorted order."""
         order = list(range(count))
         for values, (descending, nulls_first) in zip(reversed(keys), reversed(self.passes), strict=True):
             if None in values:
@@ -75,14 +74,14 @@ class Order:
         return order
 
     def first(self, keys: Keys, rows: int, count: int) -> list[int]:
-        """The places of the first `count` rows."""
+        """Return the indexes of the first `count` rows in sorted order."""
         if len(keys) == 1 and count * 8 < rows and None not in keys[0]:
             choose = nlargest if self.passes[0][0] else nsmallest
             return choose(count, range(rows), key=keys[0].__getitem__)
         return self.arrange(keys, rows)[:count]
 
     def whole(self, keys: Keys, at: int) -> Any:
-        """One key for all passes."""
+        """Return one key that combines all passes for the row at `at`."""
         parts: list[Any] = []
         for values, (descending, nulls_first) in zip(keys, self.passes, strict=True):
             value = values[at]
@@ -93,22 +92,22 @@ class Order:
         return parts
 
     def before(self, keys: Keys, border: Any, low: int, high: int) -> int:
-        """Where the rows that are not less than the border begin."""
+        """Return the index of the first row that is not less than the pivot."""
         return bisect_left(range(high), border, low, high, key=lambda at: self.whole(keys, at))
 
     def upto(self, keys: Keys, border: Any, low: int, high: int) -> int:
-        """Where the rows that are greater than the border begin."""
+        """Return the index of the first row that is greater than the pivot."""
         return bisect_right(range(high), border, low, high, key=lambda at: self.whole(keys, at))
 
 
 IN_TURN: Final = Order([(False, False)])
-"""By one number."""
+"""The order by one number, which is a row's position in the input."""
 
 
 async def in_order(
     order: Order, keys: Keys, places: Sequence[int], skip: int = 0
 ) -> AsyncIterator[Sequence[int]]:
-    """These places of rows in the rows' order, in pieces of some milliseconds; without the first `skip`."""
+    """Yield these row indexes in sorted order, without the first `skip`. Each piece takes a few milliseconds."""
     if not keys:  # all are equal
         for at in range(skip, len(places), SHARE_ROWS):
             yield places[at : at + SHARE_ROWS]
@@ -133,8 +132,8 @@ async def in_order(
 async def _shares(
     way: tuple[bool, bool], values: list[Any], places: Sequence[int]
 ) -> list[tuple[list[int], bool]]:
-    """The places divided by the values there, in order, each with whether all its values are equal. Those that equal a
-    border are a share of their own, so that each share is smaller than the whole."""
+    """Divide row indexes into ordered buckets, each with whether all its values are equal. The values that equal a
+    pivot have their own bucket, so that every other bucket is smaller than the whole."""
     count = len(places)
     looked_at = [values[places[i * SAMPLE_STRIDE % count]] for i in range(SAMPLES * (count // SHARE_ROWS))]
     sample = sorted([value for value in looked_at if value is not None])[SAMPLES // 2 :: SAMPLES]
@@ -160,7 +159,7 @@ async def _shares(
 
 
 class Run:
-    """Sorted rows: a window of them in memory, the rest there too, or in the scratch file."""
+    """A sorted run. One block of it is in memory, and any others are in the scratch file."""
 
     __slots__ = ("at", "hold", "keys", "refs", "rows")
 
@@ -171,11 +170,11 @@ class Run:
         self.rows = rows
         self.hold = hold
         self.refs = refs or []
-        """Parts that follow, the last first."""
+        """The blocks that follow, in reverse order."""
         self.at = 0
 
     async def fill(self) -> bool:
-        """Have a row at hand, if there is one more."""
+        """Load the next block if this one is used up; return whether there is another row."""
         if self.at < len(self.rows):
             return True
         if not self.refs:
@@ -187,7 +186,7 @@ class Run:
 
 
 async def merged(runs: list[Run], order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
-    """The rows of all runs in order, and their keys, in pieces of some milliseconds."""
+    """Yield the keys and rows of all runs in order. Each piece takes a few milliseconds."""
     while runs := [run for run in runs if await run.fill()]:
         if len(runs) == 1:
             run = runs[0]
@@ -215,7 +214,7 @@ async def merged(runs: list[Run], order: Order) -> AsyncIterator[tuple[Keys, Row
 
 
 async def _equal(runs: list[Run], border: Any, order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
-    """The rows that equal the border, run by run."""
+    """Yield the rows that equal the pivot, run by run."""
     for run in runs:
         while await run.fill():
             end = order.upto(run.keys, border, run.at, len(run.rows))
@@ -228,7 +227,7 @@ async def _equal(runs: list[Run], border: Any, order: Order) -> AsyncIterator[tu
 
 
 async def written(pieces: AsyncIterator[tuple[Keys, Rows]], hold: MemoryAccount) -> Run:
-    """Sorted pieces as a run in the scratch file."""
+    """Write sorted pieces to the scratch file as a run."""
     refs: list[Ref] = []
     async for keys, rows in pieces:
         step = max(1, min(PART_ROWS, PART_ROWS * PART_ROWS * len(rows) // max(1, rows_bytes(rows))))
@@ -254,33 +253,32 @@ class Held:
         self.rows: Rows = []
 
     def add(self, keys: Keys, rows: Rows) -> None:
-        """Some more."""
         for mine, more in zip(self.keys, keys, strict=True):
             mine += more
         self.rows += rows
 
     def cut(self, count: int) -> None:
-        """Keep the first `count` in order."""
+        """Keep only the first `count` rows in sorted order."""
         rows = self.rows
         places = self.order.first(self.keys, len(rows), count)
         self.keys = [[values[i] for i in places] for values in self.keys]
         self.rows = [rows[i] for i in places]
 
     async def pieces(self) -> AsyncIterator[tuple[Keys, Rows]]:
-        """All in order."""
+        """Yield all keys and rows in sorted order."""
         rows = self.rows
         async for places in in_order(self.order, self.keys, range(len(rows))):
             yield [[values[i] for i in places] for values in self.keys], [rows[i] for i in places]
 
     async def written(self, hold: MemoryAccount) -> Run:
-        """All in order in the scratch file, and gone from here."""
+        """Move all rows to a sorted run in the scratch file."""
         run = await written(self.pieces(), hold)
         await self.let_go()
         hold.clear()
         return run
 
     async def let_go(self) -> None:
-        """Forget the rows, not all at once: to free a million takes long."""
+        """Free the rows in steps, because freeing a million at once would block the event loop."""
         while len(self.rows) > FREED_AT_ONCE:
             for values in (self.rows, *self.keys):
                 del values[-FREED_AT_ONCE:]
@@ -289,7 +287,7 @@ class Held:
 
 
 class Sort(Operator):
-    """Stable sort; with `wanted` only the first rows, their sum in number, are given."""
+    """A stable sort. `wanted` computes LIMIT and OFFSET, and then only as many rows as their sum are emitted."""
 
     __slots__ = ("input", "keys", "order", "wanted")
 
@@ -318,7 +316,7 @@ class Sort(Operator):
             try:
                 files = await self._read(x, held, hold, count)
                 rows = held.rows
-                if not files and len(rows) <= 2 * SHARE_ROWS:  # mostly
+                if not files and len(rows) <= 2 * SHARE_ROWS:  # the usual case
                     places = self.order.first(held.keys, len(rows), len(rows) if count is None else count)
                     if skip < len(places):
                         yield [rows[i] for i in places[skip:]]
@@ -337,7 +335,7 @@ class Sort(Operator):
                     await held.let_go()
 
     async def _read(self, x: ExecContext, held: Held, hold: MemoryAccount, count: int | None) -> list[Run]:
-        """All rows: into memory, or into runs in the scratch file, which are given."""
+        """Read the input into memory, or into runs in the scratch file; return those runs."""
         few = count if count is not None and count <= SHARE_ROWS else None
         files: list[Run] = []
         unmeasured: Rows = []
@@ -350,7 +348,7 @@ class Sort(Operator):
                     await asyncio.sleep(0)
                 if few is not None and len(held.rows) >= 2 * SHARE_ROWS:
                     held.cut(few)
-            if first:  # mostly the only one
+            if first:  # usually the only batch
                 unmeasured = batch
                 continue
             if few is not None:

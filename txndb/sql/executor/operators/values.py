@@ -20,7 +20,7 @@ Make = Callable[[Any, Sequence[Any], Any], Rows]
 
 
 def plain_rows(rows: Sequence[Sequence[Expr]], param_count: int) -> Make | None:
-    """A function of rows whose cells are all parameters or constants; None for others, and for short lists."""
+    """Compile rows whose cells are all parameters or constants. Return None for other rows, and for short lists."""
     width = len(rows[0]) if rows else 0
     if width * len(rows) < PICKED_CELLS_MIN:
         return None

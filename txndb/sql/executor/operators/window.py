@@ -1,11 +1,11 @@
-"""Window functions: a value for each row, computed from the rows around it.
+"""Window functions, which compute a value for each row from the rows around it.
 
-Rows come by partition and in order. One partition is held at a time; a function is a generator of values, taken in
-pieces, so that a long one keeps nobody waiting.
+Rows arrive sorted by partition and order. One partition is in memory at a time. A function is a generator whose values
+are taken in pieces, so a long partition does not block the event loop.
 
-An aggregate over a frame that only grows is carried on from row to row. Where the frame's beginning moves too, partial
-states are kept in two stacks, as of a queue, and each row costs two of them at most, however wide the frame is. That
-needs an exact `combine`; floating-point sums are made anew, as in PostgreSQL.
+An aggregate over a frame that only grows carries its state from row to row. If the start of the frame moves too,
+partial states form a queue of two stacks, and each row costs at most two of them, however wide the frame is. That needs
+an exact `combine`, so floating-point sums are recomputed for each frame, as in PostgreSQL.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ Values = Iterator[Any]
 
 
 class Compiler(Protocol):
-    """What compiling window functions needs of the builder."""
+    """The part of the builder that compiles window functions."""
 
     def gen(self, node: ph.Physical | None = None) -> Codegen:
-        """A code generator over an operator's rows."""
+        """Return a code generator for the rows of `node`."""
 
 
 class Window(Operator):
-    """Rows with the functions' values behind their own."""
+    """Appends the values of window functions to each row."""
 
     __slots__ = ("functions", "input", "partition", "peers")
 
@@ -84,7 +84,7 @@ def _check(rows: Rows) -> None:
 
 
 class Function:
-    """One call, compiled."""
+    """A compiled call of a window function."""
 
     __slots__ = ("args", "call", "descending", "distances", "keep", "ranges", "wide")
 
@@ -106,7 +106,7 @@ class Function:
             self.ranges = batch_project(builder.gen(below), limits)
 
     async def column(self, x: ExecContext, part: Partition) -> list[Any]:
-        """The values of all rows."""
+        """Return the function's value for each row of a partition."""
         args = await (self._wide_args(x, part.rows) if self.wide else x.map(self.args, part.rows))
         keep = await x.map(self.keep, part.rows) if self.keep is not None else None
         distances = checked(self.call.frame, await x.call(self.distances, ()))
@@ -157,7 +157,7 @@ class Function:
 
 
 def aggregated(call: WindowCall, inputs: Sequence[tuple[Any, ...] | None], spans: Iterator[Spans]) -> Values:
-    """An aggregate's value in each frame; `inputs` are its arguments, None where the row does not count."""
+    """Yield an aggregate's value for each frame. `inputs` has each row's arguments, or None if the row is excluded."""
     spec = call.spec
     exact = spec.combine is not None and not any(arg.type.kind == "float" for arg in call.args)
     state = _Queue(spec, inputs) if exact else _Anew(spec, inputs)
@@ -170,7 +170,7 @@ def aggregated(call: WindowCall, inputs: Sequence[tuple[Any, ...] | None], spans
 
 
 class _Anew:
-    """A state that goes on while the frame only grows, and begins anew otherwise."""
+    """An aggregate state that is carried on while the frame only grows, and is otherwise recomputed."""
 
     def __init__(self, spec: Any, inputs: Sequence[tuple[Any, ...] | None]) -> None:
         self.spec, self.inputs = spec, inputs
@@ -178,7 +178,7 @@ class _Anew:
         self.state = spec.init()
 
     def over(self, spans: Spans) -> Any:
-        """The state of the rows in these spans."""
+        """Return the state for the rows in these spans."""
         if len(spans) != 1 or spans[0][0] != self.first or spans[0][1] < self.last:
             self.state, self.first = self.spec.init(), spans[0][0] if len(spans) == 1 else -1
             self.last = self.first
@@ -196,7 +196,7 @@ class _Anew:
 
 
 class _Queue:
-    """Partial states of a frame of which both ends move forward: [first, middle) one for each beginning, and one of
+    """The partial states of a frame whose ends both move forward: one for each start in [first, middle), and one for
     [middle, last)."""
 
     def __init__(self, spec: Any, inputs: Sequence[tuple[Any, ...] | None]) -> None:
@@ -208,7 +208,7 @@ class _Queue:
         self.back = _Anew(spec, inputs)
 
     def over(self, spans: Spans) -> Any:
-        """The state of the rows in these spans."""
+        """Return the state for the rows in these spans."""
         if len(spans) != 1 or spans[0][0] == 0:
             return self.plain.over(spans)
         first, last = spans[0]
@@ -220,7 +220,7 @@ class _Queue:
         )
 
     def _divide(self, first: int, last: int) -> None:
-        """All rows that are seen go to the front."""
+        """Move all rows of the frame to the front stack."""
         spec, state = self.spec, None
         self.front, self.middle = [], last
         for place in range(last - 1, first - 1, -1):
@@ -255,7 +255,8 @@ def _cume_dist(part: Partition, args: list[Any]) -> Values:
 
 
 def _ntile(part: Partition, args: list[Any]) -> Values:
-    """Parts of equal size, the first ones one row larger. The first row says how many."""
+    """Divide the rows into equal buckets, of which the first may be one row larger. The first row gives their
+    number."""
     count = args[0][0]
     if count is None:
         return iter([None] * len(part.rows))
