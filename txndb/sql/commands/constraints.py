@@ -8,7 +8,7 @@ from typing import Any
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.executor.constraint_queue import settle_deferred
+from txndb.sql.executor.constraint_queue import run_deferred_checks
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
@@ -39,7 +39,7 @@ async def set_constraints(
         if not node.deferred and deferred.waiting:
             await session.runner.settle(block)  # triggers may write
             x = session.context.exec_context(block, catalog, ())
-            await settle_deferred(x, found if node.names else None)
+            await run_deferred_checks(x, found if node.names else None)
     return Result("SET CONSTRAINTS")
 
 

@@ -15,7 +15,7 @@ from txndb.sql.ddl.dispatch import run_ddl
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.spans import span_of, split_keys
-from txndb.sql.executor.constraint_queue import settle
+from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.parse import ast
 from txndb.sql.parse.acltree import (
     AlterRole,
@@ -88,7 +88,7 @@ async def _ddl_in(
         block.garbage += outcome.garbage
         block.audited += (audit_line(session.context, source.text),)
     if fired is not None:
-        await settle(fired)
+        await run_after_checks(fired)
     return outcome
 
 

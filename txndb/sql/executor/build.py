@@ -27,9 +27,9 @@ from txndb.sql.executor.effects import Effects, SharedOnDemand, with_effects_abo
 from txndb.sql.executor.operators import base as ops
 from txndb.sql.executor.operators.aggregate import FinalAggregate, aggregate_operator
 from txndb.sql.executor.operators.append import Append
-from txndb.sql.executor.operators.apply import Apply, KeyedRows
+from txndb.sql.executor.operators.apply import Apply, HashedSubPlan
 from txndb.sql.executor.operators.distinct import Distinct
-from txndb.sql.executor.operators.function_scan import function_rows, one_by_one
+from txndb.sql.executor.operators.function_scan import function_rows, lazy_function_rows
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
 from txndb.sql.executor.operators.join import HashJoin, LoopJoin
 from txndb.sql.executor.operators.lock_rows import LockRows, Target
@@ -40,7 +40,7 @@ from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import Order, Sort
 from txndb.sql.executor.operators.values import plain_rows
 from txndb.sql.executor.operators.window import Function, Window
-from txndb.sql.executor.pushdown import Groups, can_digest
+from txndb.sql.executor.pushdown import Groups, can_aggregate_partially
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.read_committed import KeysOf, LockAndRecheck
 from txndb.sql.executor.scan_spec import make_program
@@ -180,12 +180,12 @@ class Builder:
         types = [a.type for a in node.args]
         parts = node.lockstep or ((node.name, len(types), 1),)
         if len(parts) == 1 and not node.ordinality and parts[0][0] != CATALOG_ROWS:
-            return ops.Generated(one_by_one(parts[0][0], args, types))
+            return ops.Generated(lazy_function_rows(parts[0][0], args, types))
         return ops.Constant(function_rows(parts, args, types, node.ordinality))
 
     def _constant(self, node: ph.ConstantRows) -> ops.Operator:
         if self.effects.note(expr for row in node.exprs for expr in row) and len(node.exprs) > 1:
-            return ops.Singly(*(ops.Constant(self.constant((row,))) for row in node.exprs))
+            return ops.OneRowPerBatch(*(ops.Constant(self.constant((row,))) for row in node.exprs))
         return ops.Constant(self.constant(node.exprs))
 
     def constant(self, exprs: Sequence[Sequence[Expr]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
@@ -295,7 +295,7 @@ class Builder:
             and isinstance(below, SpanScan)
             and below.pages is not None
             and below.keep is None
-            and can_digest(node.keys, node.aggregates)
+            and can_aggregate_partially(node.keys, node.aggregates)
         ):
             groups = Groups(node.keys, node.aggregates)
             program = make_program(below.table, below.index, scan.layout, scan.filters, self.gen(), groups)
@@ -311,7 +311,7 @@ class Builder:
         keyed = None
         if node.keyed is not None:
             below, short = node.keyed.subplan, _any_wide(node.keyed.inner, node.keyed.outer)
-            keyed = KeyedRows(
+            keyed = HashedSubPlan(
                 self.build(below),
                 node.kind,
                 self.group_keys(below, node.keyed.inner, join=True, short=short),
@@ -321,7 +321,7 @@ class Builder:
         rows, before = self.build(node.input), self.effects.count
         subplan = self.effects.below(partial(self.build, node.subplan), on_demand=True)
         return Apply(
-            ops.Singly(rows) if self.effects.count > before else rows,
+            ops.OneRowPerBatch(rows) if self.effects.count > before else rows,
             subplan,
             node.kind,
             outer,

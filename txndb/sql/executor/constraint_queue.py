@@ -29,7 +29,7 @@ from txndb.sql.executor.writer import in_turns, txn_of, unique_violation
 from txndb.txn.api import Lock
 
 
-async def settle(x: ExecContext) -> None:
+async def run_after_checks(x: ExecContext) -> None:
     """Run the checks, foreign key actions and AFTER triggers that are due at the end of a statement."""
     queue = x.changed
     if queue is None:
@@ -93,10 +93,10 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
     except SqlError as error:
         if error.code != "23503":
             raise
-        await check_children(at_once, *_as_they_are_now(codec, old, new, x), x)
+        await check_children(at_once, *_current_versions(codec, old, new, x), x)
 
 
-def _as_they_are_now(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> tuple[Rows, Rows]:
+def _current_versions(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> tuple[Rows, Rows]:
     """Apply the statement's later changes to `old` and `new`, because a cascade or a trigger may have fixed a row."""
     rows = {codec.key_of(row): (at, row) for at, row in enumerate(new)}
     queue = x.changed or []
@@ -142,7 +142,7 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
 # --- the end of a transaction
 
 
-async def settle_deferred(x: ExecContext, constraints: Sequence[int] | None = None) -> None:
+async def run_deferred_checks(x: ExecContext, constraints: Sequence[int] | None = None) -> None:
     """Run the deferred checks: all of them at the end of the transaction, or only those of `constraints`."""
     deferred = x.deferred
     due: list[PendingCheck] = []

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from txndb.sql.binder.calls import has_side_effects
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import ResidentRows
-from txndb.sql.executor.operators.base import Operator, Rows, Singly
+from txndb.sql.executor.operators.base import OneRowPerBatch, Operator, Rows
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, Physical, Plan
@@ -49,11 +49,11 @@ class Effects:
     def input_of(self, exprs: Iterable[Expr], build: Callable[[], Operator]) -> Operator:
         """Build the input of an operator that evaluates `exprs` for each row."""
         outside = self.count
-        singly = self.note(exprs)
+        row_by_row = self.note(exprs)
         inside = self.count
         observed = self._on_demand or inside > outside
         built = self.below(build, on_demand=observed)
-        return Singly(built) if singly or (observed and self.count > inside) else built
+        return OneRowPerBatch(built) if row_by_row or (observed and self.count > inside) else built
 
 
 def with_effects_above(node: Physical) -> Physical:

@@ -17,11 +17,11 @@ from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
-from txndb.sql.executor.constraint_queue import settle
+from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.effects import Effects, rebatched
 from txndb.sql.executor.modify.modify_table import ModifyTable
-from txndb.sql.executor.modifying_cte import run_together
+from txndb.sql.executor.modifying_cte import run_with_ctes
 from txndb.sql.executor.operators.base import Limit, Operator, Rows
 from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
 from txndb.sql.plan.expr import Col, Const
@@ -114,14 +114,14 @@ class Executable:
             if self.calls:
                 made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
             elif self.changes:
-                made = await run_together(x, self.changes, self._run)
+                made = await run_with_ctes(x, self.changes, self._run)
             else:
                 made = await self._run(x)
         except BaseException:
             x.release_shared()  # The traceback keeps the context, which must not keep the rows of CTEs.
             raise
         if x.changed is not None:
-            await settle(x)
+            await run_after_checks(x)
         return made
 
     async def enter(self, x: ExecContext, work: Callable[[], Coroutine[Any, Any, T]]) -> T:

@@ -224,7 +224,7 @@ class Reference:
             await self.check_gone(gone, x, restrict=action == "r")
         elif action == "c" and not new:
             delete = (
-                (await self._begun((), (), x)).run_referential_action
+                (await self._begin_action((), (), x)).run_referential_action
                 if self.child.table.triggers or self.child.table.strategy
                 else RowWriter(self.child).delete
             )
@@ -353,7 +353,7 @@ class Reference:
         """ON UPDATE CASCADE."""
         values = tuple(ast.Param(index=at) for at in range(1, len(self.columns) + 1))
         names = tuple(self.child.table.column_at(p).name for p in self.columns)
-        setter = await self._begun(names, values, x)
+        setter = await self._begin_action(names, values, x)
         async for rows in self._children(gone, x, Lock.EXCLUSIVE):
             groups: dict[bytes, Rows] = {}
             for row, key in zip(rows, self.keys_of(rows), strict=True):
@@ -387,13 +387,13 @@ class Reference:
         columns = self.desc.delete_columns if deleted and self.desc.delete_columns else self.desc.columns
         names = tuple(self.child.table.column_at(p).name for p in columns)
         value: ast.Expr = ast.Default() if what == "DEFAULT" else ast.Literal("null", None)
-        setter = await self._begun(names, (value,) * len(names), x)
+        setter = await self._begin_action(names, (value,) * len(names), x)
         async for rows in self._children(gone, x, Lock.EXCLUSIVE):
             await setter.run_referential_action(rows, x)
         if what == "DEFAULT":  # the default may be the very key that was removed
             await self.check_gone(gone, x)
 
-    async def _begun(
+    async def _begin_action(
         self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext
     ) -> ModifyTable:
         """Like `_setter`, but fire the statement triggers, which run even if no row refers to the parent."""
@@ -483,7 +483,7 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
     return sorted(found, key=lambda reference: reference.desc.id)
 
 
-async def _tied(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
+async def _read_parents(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
     """Read the parent rows, and lock their ties so that they exist until the transaction ends."""
     await txn.get([tie_of(key) for key in keys], Lock.SHARED)
     now = txn.glance()
@@ -529,7 +529,7 @@ async def check_children(
             references[at].place_of(key, row, catalog or x.catalog, of_child=True)
             for key, (_, at, row) in wanted.items()
         ]
-    found = await (txn.get(places, Lock.SHARED) if catalog else _tied(keys, places, txn))
+    found = await (txn.get(places, Lock.SHARED) if catalog else _read_parents(keys, places, txn))
     missing = [place for place, value in zip(wanted.values(), found, strict=True) if value is None]
     if missing:
         _, number, row = min(missing, key=lambda place: place[:2])

@@ -55,7 +55,7 @@ class CteWriteBuffer:
                 self._txn.put(key, value)
 
 
-async def run_together(x: ExecContext, changes: Sequence[tuple[int, Any]], run: Any) -> Any:
+async def run_with_ctes(x: ExecContext, changes: Sequence[tuple[int, Any]], run: Any) -> Any:
     """Run the CTEs in order, storing their RETURNING rows by number, and then `run`, the main statement."""
     txn = x.txn
     assert txn is not None  # DML always has a transaction

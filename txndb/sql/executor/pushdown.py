@@ -59,7 +59,7 @@ class Groups(msgspec.Struct, frozen=True):
         return ["groups", [write(key) for key in self.keys], aggregates]
 
 
-def can_digest(keys: Sequence[Expr], aggregates: Sequence[Aggregate]) -> bool:
+def can_aggregate_partially(keys: Sequence[Expr], aggregates: Sequence[Aggregate]) -> bool:
     """Return whether these groups can be computed as partial aggregates."""
     return all(_is_key(key.type) for key in keys) and all(
         a.spec.combine is not None
@@ -106,7 +106,7 @@ def state_reader(aggregate: Aggregate) -> Callable[[Any], Any] | None:
 # --- at the leaseholder
 
 
-def compile_digest(
+def compile_reducer(
     kinds: Sequence[str],
     missing: Sequence[Any],
     conditions: list[Expr],

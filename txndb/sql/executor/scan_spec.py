@@ -34,7 +34,7 @@ from txndb.sql import types
 from txndb.sql.binder.coerce import relabel
 from txndb.sql.bridge import uninterruptible
 from txndb.sql.executor.codegen import Codegen, cannot_fail, row_tuple
-from txndb.sql.executor.pushdown import Groups, Rows, compile_digest
+from txndb.sql.executor.pushdown import Groups, Rows, compile_reducer
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, IsTest, Not, Or, Param, walk
 from txndb.sql.types.core import BOOL, TEXT, type_by_oid
@@ -43,8 +43,8 @@ from txndb.txn.api import Predicate
 
 A = TypeVar("A")
 T = TypeVar("T")
-SHAPES_KEPT: Final = 512
-PROGRAMS_KEPT: Final = 512
+SHAPES_CACHED: Final = 512
+PROGRAMS_CACHED: Final = 512
 PROGRAM_NODES_MAX: Final = 1000
 """A leaseholder compiles a program, and runs it on a page, in one step. Larger filters stay at the gateway."""
 IN_ITEMS_PER_NODE: Final = 10
@@ -96,7 +96,7 @@ def make_program(
         found = cache.get(key)
         if found is None:
             found = _encode([shape, value_kinds, [_plain(v) for v in given]])
-            if len(cache) >= PROGRAMS_KEPT:
+            if len(cache) >= PROGRAMS_CACHED:
                 cache.clear()
             cache[key] = found
         return found
@@ -239,12 +239,12 @@ class ProgramCompiler:
             make = self._shapes.get(shape)
             if make is None:
                 make = uninterruptible(partial(_contained(_compile_shape), shape))
-                if len(self._shapes) >= SHAPES_KEPT:
+                if len(self._shapes) >= SHAPES_CACHED:
                     self._shapes.clear()
                 self._shapes[shape] = make
             found = _contained(make)([_unplain(v, k) for v, k in zip(values, kinds, strict=True)])
-            found = _contained_digester(found) if isinstance(found, ScanReducer) else _contained(found)
-            if len(self._programs) >= PROGRAMS_KEPT:
+            found = _contained_reducer(found) if isinstance(found, ScanReducer) else _contained(found)
+            if len(self._programs) >= PROGRAMS_CACHED:
                 self._programs.clear()
             self._programs[program] = found
         return found
@@ -264,12 +264,12 @@ def _contained(function: Callable[[A], T]) -> Callable[[A], T]:
     return call
 
 
-def _contained_digester(digester: ScanReducer) -> ScanReducer:
+def _contained_reducer(reducer: ScanReducer) -> ScanReducer:
     def start() -> tuple[Callable[[bytes], int], Callable[[], bytes]]:
-        take, answer = digester.start()
+        take, answer = reducer.start()
         return _contained(take), answer
 
-    return ScanReducer(start, digester.rows_max)
+    return ScanReducer(start, reducer.rows_max)
 
 
 def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | ScanReducer]:
@@ -277,7 +277,7 @@ def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | ScanRe
     missing = [_unplain(v, k) for v, k in zip(missing, kinds, strict=False)]
     conditions = [_read(n) for n in nodes]
     if answer:
-        return compile_digest(kinds, missing, conditions, answer[0], _read)
+        return compile_reducer(kinds, missing, conditions, answer[0], _read)
     _, decode = row_codec(kinds, missing)
     gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
     gen.may_yield = False

@@ -8,7 +8,7 @@ Invariants:
 3. An index entry is written exactly when its row is: one that is the same to the byte is left alone. Equal values do
    not tell: 1.0 = 1.000 and 0 = -0, and each is read back as it was written.
 4. Where something follows from a change – a foreign key, a deferrable constraint – the context is told of it
-   (`ExecContext.changed`); what follows is done at the end of the statement (`aftermath`).
+   (`ExecContext.changed`); what follows is done at the end of the statement (`constraint_queue`).
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 from txndb.errors import InternalError, RetryError, TxndbError
 from txndb.ids import Timestamp
 from txndb.sql.catalog.leases import Age
-from txndb.sql.executor.constraint_queue import settle_deferred
+from txndb.sql.executor.constraint_queue import run_deferred_checks
 from txndb.sql.session.block import WEAK_LEVELS, Block
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.queries.portal_registry import OpenQueries
@@ -162,7 +162,7 @@ class Transactions:
 
     async def _settle(self, block: Block) -> None:
         while block.deferred.waiting:  # a trigger may queue more
-            await settle_deferred(self.context.exec_context(block, await block.current_catalog(), ()))
+            await run_deferred_checks(self.context.exec_context(block, await block.current_catalog(), ()))
 
     async def commit_implicit(self) -> None:
         """Commit the implicit transaction at the end of a batch or query string. An explicit one stays open."""

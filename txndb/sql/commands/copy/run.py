@@ -30,7 +30,7 @@ from txndb.sql.commands.copy.rows import RowBuffer, RowReader
 from txndb.sql.commands.copy.writing import header_line, line_writer
 from txndb.sql.ddl.lookup import find_table, maybe_table, schema_id_of
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project
-from txndb.sql.executor.constraint_queue import settle
+from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.table import column_type
@@ -217,7 +217,7 @@ class CopyFrom:
         self.count += len(given) if done is None else done[0]
         batch.clear(len(given))
         if self.x.changed is not None and not self.checks_at_end:
-            await settle(self.x)
+            await run_after_checks(self.x)
 
     async def finish(self) -> str:
         """Handle the end of the data, and return the command tag."""
@@ -231,7 +231,7 @@ class CopyFrom:
                 await self.loader.writer.finish()
             if self.found.calls and not self.count:  # statement triggers fire even without rows
                 await self.found.enter(self.x, self._flush)
-            await settle(self.x)
+            await run_after_checks(self.x)
         except TxndbError as error:
             raise await self._fail(error) from None
         if self.own:

@@ -11,7 +11,7 @@ from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.scan import SpanScan, digests
+from txndb.sql.executor.operators.scan import SpanScan, program_results
 from txndb.sql.executor.operators.sort import Reversed
 from txndb.sql.executor.pushdown import read_groups, state_reader
 from txndb.sql.executor.sizes import rows_bytes
@@ -336,7 +336,7 @@ class FinalAggregate(Operator):
         self.specs = [(a.spec, state_reader(a)) for a in node.aggregates]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        spans = self.scan.digestible(x)
+        spans = self.scan.pushdown_spans(x)
         if spans is None:
             async for rows in self.whole.batches(x):
                 yield rows
@@ -344,7 +344,7 @@ class FinalAggregate(Operator):
         groups: dict[Any, list[Any]] = {}
         full = False
         with x.holding() as hold:
-            async for answer in digests(x, spans, self.program(x.params, x.env)):
+            async for answer in program_results(x, spans, self.program(x.params, x.env)):
                 before = len(groups)
                 self._combine(groups, found_groups := read_groups(answer))
                 each = GROUP_BYTES + STATE_BYTES * len(self.specs) + len(answer) // max(1, len(found_groups))

@@ -13,24 +13,24 @@ from txndb.sql.optimizer.partition_pruning import Pruning
 class Append(Operator):
     """Emits the rows of the children that are not pruned. `values` computes the values that `pruning` depends on."""
 
-    __slots__ = ("members", "pruning", "values")
+    __slots__ = ("children", "pruning", "values")
 
     def __init__(
-        self, members: Mapping[int, Operator], pruning: Pruning | None, values: Callable[..., Row]
+        self, children: Mapping[int, Operator], pruning: Pruning | None, values: Callable[..., Row]
     ) -> None:
-        self.members = members
+        self.children = children
         self.pruning = pruning
         self.values = values
 
     async def _chosen(self, x: ExecContext) -> Iterable[Operator]:
         if self.pruning is None:
-            return self.members.values()
-        return [self.members[one] for one in self.pruning.members(await x.call(self.values, ()))]
+            return self.children.values()
+        return [self.children[one] for one in self.pruning.members(await x.call(self.values, ()))]
 
     async def collect(self, x: ExecContext) -> Rows:
-        return [row for member in await self._chosen(x) for row in await member.collect(x)]
+        return [row for child in await self._chosen(x) for row in await child.collect(x)]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        for member in await self._chosen(x):
-            async for batch in member.batches(x):
+        for child in await self._chosen(x):
+            async for batch in child.batches(x):
                 yield batch

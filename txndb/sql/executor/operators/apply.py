@@ -17,10 +17,10 @@ from txndb.sql.plan.expr import Failure, MemberSet
 RUNS_WITHOUT_INDEX: Final = 1
 RUNS_BY_INDEX: Final = 1000
 """Beyond this many outer rows a subquery is read whole and hashed, because each run through an index is a request."""
-_NOBODY: Final = MemberSet([])
+_EMPTY_SET: Final = MemberSet([])
 
 
-class KeyedRows:
+class HashedSubPlan:
     """A hashed subplan: it answers EXISTS or IN for all outer rows from one run of the subquery."""
 
     def __init__(self, subplan: Operator, kind: str, inner: Batch, outer: Batch, indexed: bool) -> None:
@@ -57,7 +57,7 @@ class KeyedRows:
     async def answer(self, x: ExecContext, batch: Rows, table: dict[Any, Any]) -> Rows:
         """Return the outer rows, each extended by its result."""
         keys = await x.call(self.outer, batch)
-        find, nothing = table.get, False if self.kind == "exists" else _NOBODY
+        find, nothing = table.get, False if self.kind == "exists" else _EMPTY_SET
         return [(*row, find(key, nothing)) for row, key in zip(batch, keys, strict=True)]
 
 
@@ -90,7 +90,7 @@ class Apply(Operator):
         forms: bool,
         again: bool,
         first: int | None = None,
-        keyed: KeyedRows | None = None,
+        keyed: HashedSubPlan | None = None,
         may_fail: bool = False,
     ) -> None:
         self.may_fail = may_fail
@@ -127,7 +127,7 @@ class Apply(Operator):
                     yield out
 
     async def _by_key(
-        self, keyed: KeyedRows, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
+        self, keyed: HashedSubPlan, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
     ) -> Rows | None:
         """Answer a batch from the hashed subplan, or return None if it has to be done row by row."""
         try:

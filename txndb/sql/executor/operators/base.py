@@ -234,7 +234,7 @@ class Shared(Operator):
             await x.give_way(len(batch))
 
 
-class Singly(Operator):
+class OneRowPerBatch(Operator):
     """Emits one row per batch, so that a volatile function runs only for rows that are consumed."""
 
     __slots__ = ("inputs",)

@@ -9,7 +9,7 @@ from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.memory import Partitions
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.sort import IN_TURN, merged, written
+from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
 from txndb.sql.executor.sizes import rows_bytes
 
 
@@ -52,7 +52,7 @@ class Distinct(Operator):
             hold.clear()
             await aside.finish()
             runs = [await written(_first(x, hold, refs), hold) for refs in aside.refs if refs]
-            async for _, rows in merged(runs, IN_TURN):
+            async for _, rows in merged(runs, INPUT_ORDER):
                 yield rows
 
 

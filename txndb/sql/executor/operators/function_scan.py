@@ -35,7 +35,7 @@ def function_rows(
     return make
 
 
-def one_by_one(
+def lazy_function_rows(
     name: str, args: Callable[[Any, Sequence[Any], Any], Row], arg_types: list[SqlType]
 ) -> Callable[[Any, Sequence[Any], Any], Iterator[Row]]:
     """Like `function_rows` for one function, whose rows are made on demand because there may be millions."""

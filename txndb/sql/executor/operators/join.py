@@ -9,7 +9,7 @@ from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref, RowStore
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.sort import IN_TURN, merged, written
+from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
 from txndb.sql.executor.sizes import rows_bytes
 
 Condition = Callable[[Row, Sequence[Any], Any], bool]
@@ -186,7 +186,7 @@ class HashJoin(Operator):
         for mine, others in zip(lefts.refs, rights.refs, strict=True):
             if mine or (others and self.kind == "FULL"):
                 runs.append(await written(self._part(x, hold, mine, others, count), hold))
-        async for _, rows in merged(runs, IN_TURN):
+        async for _, rows in merged(runs, INPUT_ORDER):
             yield rows
 
     async def _part(

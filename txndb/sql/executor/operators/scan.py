@@ -250,17 +250,17 @@ class SpanScan(Operator):
         self.limit = limit
         self.lock = lock
 
-    def digestible(self, x: ExecContext) -> list[Span] | None:
+    def pushdown_spans(self, x: ExecContext) -> list[Span] | None:
         """Return the spans to read if all of them allow pushdown, else None."""
         spans = self.bounds.spans((), x.params, x.env)
         can_push_down = x.view.can_push_down
         return spans if all([can_push_down(start, end) for start, end in spans]) else None
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        if self.pages is not None and (spans := self.digestible(x)) is not None:
+        if self.pages is not None and (spans := self.pushdown_spans(x)) is not None:
             program = self.pages(x.params, x.env)
             decode_page = self._page_decoder()
-            async for answer in digests(x, spans, program):
+            async for answer in program_results(x, spans, program):
                 rows = decode_page(answer)
                 if self.keep is not None:
                     rows = self.keep(rows, x.params, x.env)
@@ -328,7 +328,7 @@ class SpanScan(Operator):
                 yield rows
 
 
-async def digests(x: ExecContext, spans: Sequence[Span], program: bytes) -> AsyncIterator[bytes]:
+async def program_results(x: ExecContext, spans: Sequence[Span], program: bytes) -> AsyncIterator[bytes]:
     """Yield the results of a pushed-down program, page by page."""
     for start, end in spans:
         async for page in x.view.scan(start, end, program=program):

@@ -10,7 +10,7 @@ from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref, RowStore
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.sort import IN_TURN, merged, written
+from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
 
 
 class SetOperation(Operator):
@@ -38,7 +38,7 @@ class SetOperation(Operator):
                 runs = [
                     await written(self._part(x, hold, mine, others), hold) for mine, others in parts if mine
                 ]
-                async for _, rows in merged(runs, IN_TURN):
+                async for _, rows in merged(runs, INPUT_ORDER):
                     yield rows
                 return
             counts = Counter[Any]()

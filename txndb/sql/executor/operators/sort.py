@@ -100,7 +100,7 @@ class Order:
         return bisect_right(range(high), border, low, high, key=lambda at: self.whole(keys, at))
 
 
-IN_TURN: Final = Order([(False, False)])
+INPUT_ORDER: Final = Order([(False, False)])
 """The order by one number, which is a row's position in the input."""
 
 
@@ -242,7 +242,7 @@ def _size(rows: Rows) -> int:
     return rows_bytes(rows) + KEY_BYTES * len(rows)
 
 
-class Held:
+class SortBuffer:
     """Rows in memory with their sort keys."""
 
     __slots__ = ("keys", "order", "rows")
@@ -273,11 +273,11 @@ class Held:
     async def written(self, hold: MemoryAccount) -> Run:
         """Move all rows to a sorted run in the scratch file."""
         run = await written(self.pieces(), hold)
-        await self.let_go()
+        await self.free_rows()
         hold.clear()
         return run
 
-    async def let_go(self) -> None:
+    async def free_rows(self) -> None:
         """Free the rows in steps, because freeing a million at once would block the event loop."""
         while len(self.rows) > FREED_AT_ONCE:
             for values in (self.rows, *self.keys):
@@ -312,7 +312,7 @@ class Sort(Operator):
             bounds = self.wanted((), x.params, x.env)
             count = None if None in bounds else max(0, sum(bounds))
         with x.holding() as hold:
-            held = Held(self.order)
+            held = SortBuffer(self.order)
             try:
                 files = await self._read(x, held, hold, count)
                 rows = held.rows
@@ -332,9 +332,11 @@ class Sort(Operator):
                         return
             finally:
                 if len(held.rows) > FREED_AT_ONCE:
-                    await held.let_go()
+                    await held.free_rows()
 
-    async def _read(self, x: ExecContext, held: Held, hold: MemoryAccount, count: int | None) -> list[Run]:
+    async def _read(
+        self, x: ExecContext, held: SortBuffer, hold: MemoryAccount, count: int | None
+    ) -> list[Run]:
         """Read the input into memory, or into runs in the scratch file; return those runs."""
         few = count if count is not None and count <= SHARE_ROWS else None
         files: list[Run] = []
@@ -363,7 +365,7 @@ class Sort(Operator):
             files.append(await held.written(hold))
         return files
 
-    async def _sorted(self, held: Held, files: list[Run], skip: int) -> AsyncIterator[Rows]:
+    async def _sorted(self, held: SortBuffer, files: list[Run], skip: int) -> AsyncIterator[Rows]:
         rows = held.rows
         if not files:
             async for places in in_order(self.order, held.keys, range(len(rows)), skip):

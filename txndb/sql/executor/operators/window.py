@@ -160,7 +160,7 @@ def aggregated(call: WindowCall, inputs: Sequence[tuple[Any, ...] | None], spans
     """Yield an aggregate's value for each frame. `inputs` has each row's arguments, or None if the row is excluded."""
     spec = call.spec
     exact = spec.combine is not None and not any(arg.type.kind == "float" for arg in call.args)
-    state = _Queue(spec, inputs) if exact else _Anew(spec, inputs)
+    state = _Queue(spec, inputs) if exact else _RunningState(spec, inputs)
     before: Spans | None = None
     value = None
     for span in spans:
@@ -169,7 +169,7 @@ def aggregated(call: WindowCall, inputs: Sequence[tuple[Any, ...] | None], spans
         yield list(value) if type(value) is list else value
 
 
-class _Anew:
+class _RunningState:
     """An aggregate state that is carried on while the frame only grows, and is otherwise recomputed."""
 
     def __init__(self, spec: Any, inputs: Sequence[tuple[Any, ...] | None]) -> None:
@@ -201,11 +201,11 @@ class _Queue:
 
     def __init__(self, spec: Any, inputs: Sequence[tuple[Any, ...] | None]) -> None:
         self.spec, self.inputs = spec, inputs
-        self.plain = _Anew(spec, inputs)
+        self.plain = _RunningState(spec, inputs)
         self.base = self.middle = 0
         self.front: list[Any] = []
         """States of [base + i, middle), from the last to the first."""
-        self.back = _Anew(spec, inputs)
+        self.back = _RunningState(spec, inputs)
 
     def over(self, spans: Spans) -> Any:
         """Return the state for the rows in these spans."""
