@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.sql.fakekv import FakeKV
-from tests.sql.harness import Database, error_of, outcome, run_async
+from tests.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import (
     DEFAULTDB_ID,
     FIRST_USER_ID,
@@ -89,3 +89,20 @@ def test_two_creators_of_one_name() -> None:
         return (await error_of(two, "COMMIT")).code, (await error_of(one, "CREATE TABLE t (a int)")).code
 
     assert run_async(run()) == ("40001", "42P07")
+
+
+def test_messages_name_a_type_as_the_session_sees_it():
+    async def run():
+        database = Database()
+        one, other = await database.session(), await database.session()
+        await rows(one, "CREATE TYPE mood AS ENUM ('sad')")
+        await rows(one, "CREATE TABLE t (m mood)")
+        wrong = "SELECT m + 1 FROM t"
+        await outcome(one, "BEGIN; ALTER TYPE mood RENAME TO x")
+        messages = [(await outcome(session, wrong)).message for session in (other, one)]
+        await outcome(one, "ROLLBACK")
+        return [*messages, (await outcome(one, wrong)).message]
+
+    assert run_async(run()) == [
+        f"operator does not exist: {name} + integer" for name in ("mood", "x", "mood")
+    ]

@@ -16,7 +16,6 @@ from txndb.sql.types.core import (
     USER_TYPES,
     SqlType,
     format_type,
-    name_user_type,
     type_by_oid,
     type_owner,
 )
@@ -26,9 +25,7 @@ Fields = tuple[tuple[str, SqlType], ...]
 
 def row_type_of(owner: TableDesc | ViewDesc | TypeDesc) -> SqlType:
     """The type of its rows."""
-    oid = ROW_TYPES + 2 * owner.id
-    name_user_type(oid, owner.name)
-    return type_by_oid(oid)
+    return type_by_oid(ROW_TYPES + 2 * owner.id)
 
 
 def attributes_of(catalog: Catalog, oid: int) -> list[ColumnDesc]:
@@ -36,7 +33,6 @@ def attributes_of(catalog: Catalog, oid: int) -> list[ColumnDesc]:
     owner = catalog.by_id(type_owner(oid))
     if not isinstance(owner, TableDesc | ViewDesc | TypeDesc):
         raise sql_error("42704", f"type with OID {oid} does not exist")
-    name_user_type(oid - oid % 2, owner.name)
     return [column for column in owner.columns if not column.hidden]
 
 

@@ -42,7 +42,7 @@ from txndb.sql.catalog.readset import (
     relations_of,
     role_attributes,
 )
-from txndb.sql.types.core import USER_TYPES, name_user_type, type_owner
+from txndb.sql.types.core import USER_TYPE_OWNERS, USER_TYPES, type_owner
 
 Relation = TableDesc | SequenceDesc | ViewDesc
 Change = tuple[Descriptor | None, Descriptor | None]
@@ -93,8 +93,6 @@ class Catalog:
                     groups[key][object_id] = entry
                 if isinstance(found, FunctionDesc):
                     groups[_FUNCTIONS][object_id] = entry
-            if isinstance(new, TypeDesc):
-                name_user_type(new.oid, new.name)
         self.stamp, self.derived = object(), {}
         self.descriptors = self.descriptors.updated(changes)
         self._named = self._named.updated(
@@ -131,6 +129,10 @@ class Catalog:
         """Add keys to the read set, for an answer that was computed earlier."""
         if self.noted is not None:
             self.noted.update(keys)
+
+    def name_types(self, *earlier: Catalog) -> None:
+        """Make the running task call users' types by their names here, and dropped ones by those in `earlier`."""
+        USER_TYPE_OWNERS.set((self.descriptors, *[catalog.descriptors for catalog in earlier]))
 
     # --- by name and id
 

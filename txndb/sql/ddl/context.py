@@ -132,6 +132,7 @@ class DdlContext:
             raise sql_error("3D000", f'database "{self.info.database}" does not exist')
         write_changes(self.txn, put, dropped)
         self.catalog = self.catalog.with_changes(put, dropped)
+        self.catalog.name_types(self.x.catalog)
         self.changed = True
 
     def discard(self, table: TableDesc, index: IndexDesc) -> None:

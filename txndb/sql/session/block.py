@@ -245,6 +245,7 @@ class Block:
                 await self.renew()
         elif self.lease is not None and self.lease.catalog is not self.base:
             self._rebase(self.lease.catalog)
+        self.catalog.name_types()
         return self.catalog
 
     def bound(self) -> Catalog | None:

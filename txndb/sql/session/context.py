@@ -78,6 +78,7 @@ class SessionContext:
         else:
             tracking = self._tracking = catalog.tracking(noted)
         self.functions.catalog = tracking
+        catalog.name_types()
         return tracking
 
     @asynccontextmanager

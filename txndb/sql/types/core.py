@@ -13,9 +13,10 @@ It holds no values and no functions on values; those are in the sibling modules.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -28,7 +29,6 @@ from txndb.sql.types.numeric.decimals import numeric_precision_scale as numeric_
 CHARACTERS_MAX: Final = 10_485_760
 NUMERIC_PRECISION_MAX: Final = 1000
 NAME_BYTES_MAX: Final = 63
-USER_NAMES_MAX: Final = 100_000
 
 
 class SqlType(msgspec.Struct, frozen=True, gc=False):
@@ -159,19 +159,15 @@ USER_TYPES: Final = 1 << 30
 """From here on lie the oids of types that users made: even ones of enumerated types, the next odd one of its arrays."""
 ROW_TYPES: Final = USER_TYPES + (1 << 29)
 """From here on, likewise, those of composite types and of the rows of tables."""
-_USER_NAMES: Final[dict[int, str]] = {}
+USER_TYPE_OWNERS: Final[ContextVar[tuple[Mapping[int, Any], ...]]] = ContextVar(
+    "user type owners", default=()
+)
+"""The descriptors, by id, in which the running statement finds the names of users' types (`Catalog.name_types`)."""
 
 
 def type_owner(oid: int) -> int:
     """The id of the type, table or view that the oid of a user's type, or of its arrays, is made of."""
     return (oid - (ROW_TYPES if oid >= ROW_TYPES else USER_TYPES)) // 2
-
-
-def name_user_type(oid: int, name: str) -> None:
-    """Note what a user's type is called in messages. Two clusters in one process may call it differently."""
-    if len(_USER_NAMES) >= USER_NAMES_MAX:
-        _USER_NAMES.clear()
-    _USER_NAMES[oid] = name
 
 
 @lru_cache(maxsize=4096)
@@ -435,7 +431,8 @@ def format_type(oid: int, typmod: int | None = None) -> str:
     if oid == 0:
         return "-"
     if oid >= USER_TYPES:
-        return _USER_NAMES.get(oid - oid % 2, "???") + "[]" * (oid % 2)
+        owners = (descriptors.get(type_owner(oid)) for descriptors in USER_TYPE_OWNERS.get())
+        return next((owner.name for owner in owners if owner is not None), "???") + "[]" * (oid % 2)
     found = _BY_OID.get(oid)
     if found is None:
         return "???"

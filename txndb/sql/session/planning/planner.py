@@ -182,6 +182,7 @@ class Planner:
         context = self._context
         uses: set[LookupKey] = set()
         self._functions.catalog = tracking = catalog.recording(uses)
+        catalog.name_types()
         statement = BindContext(
             tracking, context.info, self._services.virtual, list(source.param_types), context.env
         )
