@@ -64,6 +64,11 @@ class Change(msgspec.Struct):
 class BindContext:
     """Shared by all binders of one statement: the catalogue, parameters and counters."""
 
+    reads_catalog = False
+    """Whether the statement scans a system relation or calls a function that reads the catalog."""
+    resolves_names = False
+    """Whether it casts to regclass or a similar type, whose names are looked up while it runs."""
+
     def __init__(
         self,
         catalog: Catalog,
@@ -122,10 +127,6 @@ class BindContext:
         """Column id -> (table id, column number from 1), for result descriptions."""
         self.domains: dict[int, int] = {}
         """Column id -> the domain of its values, or of their elements; 0 for none."""
-        self.reads_catalog = False
-        """Whether it scans a system relation or calls a function that reads the catalog."""
-        self.resolves_names = False
-        """Whether it casts to regclass or a similar type, whose names are looked up while it runs."""
 
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
         """A column id nobody uses yet."""
