@@ -4,8 +4,8 @@ from random import Random
 
 import msgspec
 
-from txndb.sql.backup.renumber import holds_ids
 from txndb.sql.catalog import descriptors
+from txndb.sql.catalog.renumber import holds_ids
 from txndb.storage import history, mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine

@@ -12,6 +12,7 @@ from txndb.errors import TxndbError
 from txndb.sql import types
 from txndb.sql.catalog.leases import DirectLeases
 from txndb.sql.catalog.store import bootstrap_rows
+from txndb.sql.ddl.legacy import load_resolved
 from txndb.sql.executor.scan_spec import program_compiler
 from txndb.sql.session.api import Result
 from txndb.sql.session.services import SqlServices
@@ -35,7 +36,7 @@ class Database:
         self.kv.load(bootstrap_rows())
         self.services = SqlServices(
             self.kv,
-            DirectLeases(),
+            DirectLeases(lambda *at: load_resolved(self.services.virtual, *at)),
             wall_us=self._now,
             random=lambda: 0.25,
             random_bytes=lambda count: bytes(range(count)),

@@ -56,7 +56,7 @@ from txndb.errors import (
 )
 from txndb.ids import NodeId, Timestamp, make_timestamp, physical_us
 from txndb.limits import CATALOG_LEASE_BOUNDS, CATALOG_LEASE_GIVE_UP_S
-from txndb.sql.catalog.leases import ANY_TIME_MAX, Age, CatalogLease, DirectLeases
+from txndb.sql.catalog.leases import ANY_TIME_MAX, Age, CatalogLease, CatalogLoader, DirectLeases
 from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, log_changes, raise_version
@@ -234,9 +234,9 @@ class UserLease(CatalogLease):
 class NodeLeases:
     """The catalog leases of one node (`txndb.sql.catalog.leases.CatalogLeases`)."""
 
-    def __init__(self, node: NodeRole) -> None:
+    def __init__(self, node: NodeRole, load: CatalogLoader = load_catalog) -> None:
         self._node = node
-        self._past = DirectLeases()
+        self._load, self._past = load, DirectLeases(load)
         self._held: HeldLease | None = None
         self._shortest_us = node.options.catalog_lease_us
         self.used_ts = Timestamp(0)
@@ -468,7 +468,7 @@ class NodeLeases:
         if self._is_settled(row, version):
             return
         known = self._newest[0] if self._newest is not None else None
-        catalog = await load_catalog(SnapshotReads(self._node, at), version, known)
+        catalog = await self._load(SnapshotReads(self._node, at), version, known)
         if self._newest is None or version > self._newest[0].version:
             self._newest = (catalog, at)
         if self._was_asked_back(row.number):
@@ -788,7 +788,7 @@ class NodeLeases:
             raise txn.dead("the catalogue changed while its own change was made")
         if version == lease.version:
             return
-        newest = await load_catalog(self._node.snapshot(), version, lease.catalog)
+        newest = await self._load(self._node.snapshot(), version, lease.catalog)
         if lease.uses(write_set(lease.catalog, newest)):
             raise txn.dead("the catalogue changed before its own change of it")
 

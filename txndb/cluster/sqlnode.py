@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from txndb.cluster.activity import ActivityCollector
 from txndb.cluster.catalogleases import NodeLeases
@@ -21,6 +22,7 @@ from txndb.ids import NodeId
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
 from txndb.sql.ddl.garbage import collect_garbage
+from txndb.sql.ddl.legacy import load_resolved
 from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.scan_spec import program_compiler
 from txndb.sql.session.cluster import RangeShape
@@ -28,7 +30,7 @@ from txndb.sql.session.logins import Login, find_login
 from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sql.startup import open_session
+from txndb.sql.startup import migrate_definitions, open_session
 from txndb.sql.system import system_schemas
 from txndb.txn.api import Lock, ProgramCompiler, Txn
 from txndb.txn.run import run
@@ -50,7 +52,8 @@ class SqlNode:
         self._collecting = False
         self.compile_program: ProgramCompiler = program_compiler()
         rand, time = node.body.rand, node.body.time
-        self.leases = NodeLeases(node)
+        virtual = system_schemas()
+        self.leases = NodeLeases(node, partial(load_resolved, virtual))
         self.services = SqlServices(
             node,
             self.leases,
@@ -58,7 +61,7 @@ class SqlNode:
             random=lambda: rand.randrange(1 << RANDOM_BITS) / (1 << RANDOM_BITS),
             random_bytes=lambda count: bytes(rand.randrange(256) for _ in range(count)),
             admin=self,
-            virtual=system_schemas(),
+            virtual=virtual,
             settings=node.options.settings,
             budget=Budget(node.options.limits, node.body.open_scratch),
             host=node,
@@ -137,6 +140,7 @@ class SqlNode:
         self._collecting = True
         try:
             await collect_garbage(self._node, GARBAGE_CHUNKS_MAX, self.on_emptied)
+            await migrate_definitions(self.services, self._node.body.event)
         except (RetryError, UnavailableError) as error:
             self._node.body.event(f"collecting dropped tables waits: {error.message}")
         finally:

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from tests.sql.harness import Database, run_async
+from txndb.sql.catalog.definitions import Definition, Reference, node
 from txndb.sql.catalog.descriptors import (
     DEFAULTDB_ID,
     PUBLIC_SCHEMA_ID,
@@ -62,7 +63,10 @@ def test_a_change_touches_every_way_to_what_it_changes() -> None:
 
 def test_dependents_follow_changes_and_conflict_only_with_related_ddl() -> None:
     t, other = _table(1000, "t"), _table(2000, "other")
-    v, w = (ViewDesc(n, *HERE, f"v{n}", (), "", (), (t.id,)) for n in (3000, 4000))
+    v, w = (
+        ViewDesc(n, *HERE, f"v{n}", (), Definition(node("relation", t.id, False), (Reference(t.id),)), (), ())
+        for n in (3000, 4000)
+    )
     before = Catalog(1, [w, t, other])
     after = before.with_changes([v], [])
     assert (before.dependents(t.id), after.dependents(t.id)) == ([w], [v, w])

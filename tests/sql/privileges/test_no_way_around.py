@@ -200,7 +200,8 @@ def test_a_namesake_of_ones_own_gives_no_right(keeper, ann):
         "CREATE TRIGGER g AFTER DELETE ON t EXECUTE FUNCTION f(); CREATE TABLE n (k serial);"
         "CREATE FUNCTION size() RETURNS bigint SECURITY DEFINER RETURN (SELECT count(*) FROM t)"
     )
-    assert is_denied(ann, "CREATE TABLE t (); DROP TABLE t, t")
+    ann.execute("CREATE TABLE t (); DROP TABLE t, t")  # both names mean her own table, as in PostgreSQL
+    assert rows(keeper, "SELECT count(*) FROM t") == [(2,)]
     assert is_denied(ann, "CREATE TABLE u (k int); CREATE INDEX t ON u (k); DROP TRIGGER g ON t")
     ann.execute("CREATE SEQUENCE n_k_seq; ALTER SEQUENCE n_k_seq RENAME TO other")
     assert rows(keeper, "INSERT INTO n DEFAULT VALUES RETURNING k") == [(1,)]

@@ -9,7 +9,6 @@ import pytest
 from tests.sql.system.world import SAMPLE, make_session, texts, value
 from txndb.errors import InternalError, TxndbError
 from txndb.sql.system.functions import size_text
-from txndb.sql.system.objects import parenthesised
 from txndb.sql.system.relations import packer, read_relations
 
 
@@ -271,15 +270,6 @@ def test_what_catalogues_name_exists() -> None:
 def test_sizes(size: int, text: str) -> None:
     """Figures are PostgreSQL 15's answers."""
     assert size_text(size) == text
-
-
-def test_parentheses() -> None:
-    assert [parenthesised(e) for e in ("a > 0", "(a > 0)", "(a) > (b)", "f(a)")] == [
-        "(a > 0)",
-        "(a > 0)",
-        "((a) > (b))",
-        "(f(a))",
-    ]
 
 
 def test_a_row_names_only_columns_that_exist() -> None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from tests.sql.fakekv import FakeKV
 from txndb.sql import types
 from txndb.sql.catalog.leases import DirectLeases
 from txndb.sql.catalog.store import bootstrap_rows
+from txndb.sql.ddl.legacy import load_resolved
 from txndb.sql.executor.scan_spec import program_compiler
 from txndb.sql.session.api import Result
 from txndb.sql.session.services import SqlServices
@@ -39,11 +42,11 @@ def make_services() -> SqlServices:
     kv.load(bootstrap_rows())
     return SqlServices(
         kv,
-        DirectLeases(),
+        DirectLeases(partial(load_resolved, virtual := system_schemas())),
         wall_us=lambda: kv.now_us,
         random=lambda: 0.5,
         random_bytes=bytes,
-        virtual=system_schemas(),
+        virtual=virtual,
     )
 
 

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from txndb.encoding.keys import index_prefix
 from txndb.errors import sql_error
 from txndb.sql.backup.archive import CATALOGUE, Archive, Index, Manifest, decode_page
-from txndb.sql.backup.renumber import ids_in, renumbered
 from txndb.sql.backup.selection import Selection
 from txndb.sql.catalog.descriptors import Descriptor, TableDesc, decode_descriptor, is_rowid
+from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import (
     ROWID_KEY,
@@ -25,8 +25,10 @@ from txndb.sql.catalog.store import (
     sequence_key,
     take_block,
 )
+from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.ddl.backfill import IndexWriter
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.legacy import resolve_catalog, store_changes
 from txndb.storage.history import Version
 from txndb.txn.recovery import gather
 
@@ -57,16 +59,20 @@ class RestoreJob:
         self._at = at
         self._system: dict[bytes, bytes] = {}
 
-    async def read_catalogue(self) -> Catalog:
+    async def read_catalogue(self, virtual: VirtualSchemas) -> Catalog:
         """As it was."""
         then = _AsOf(self._at)
         async for _, page in self._archive.pages(self._chain[-1], {CATALOGUE}):
             self._system |= {key: value for key, value in then.of(decode_page(page)) if value is not None}
-        return Catalog(0, (decode_descriptor(v) for key, v in self._system.items() if is_descriptor_key(key)))
+        return await resolve_catalog(
+            virtual,
+            Catalog(0, (decode_descriptor(v) for key, v in self._system.items() if is_descriptor_key(key))),
+        )
 
     async def run(self, c: DdlContext, selection: Selection) -> None:
         """Make what is selected."""
         selection.add_named_roles()
+        before = c.catalog
         c.apply(selection.changed)
         made = list(selection.made.values())
         old = sorted({i for one in made for i in (one.id, *ids_in(one))} - selection.standing.keys())
@@ -85,6 +91,7 @@ class RestoreJob:
             if (counter := self._system.get(sequence_key(one.id))) is not None:
                 c.txn.put(sequence_key(ids[one.id]), counter)
         c.apply([_with_floor(renumbered(one, lambda i: ids.get(i, i)), floor) for one in made])
+        store_changes(c, before)
 
     async def _pass_hidden_keys(self, c: DdlContext) -> int:
         """Move this cluster's counter of hidden keys beyond those in the backup; the first that is not among them."""

@@ -6,13 +6,13 @@ function or sequence that it needs is made unless there is one of that name. Rol
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.backup.renumber import ids_in, renumbered
+from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.dependencies import with_definitions
 from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     Descriptor,
@@ -25,9 +25,8 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
     plain_role,
 )
-from txndb.sql.catalog.mentions import PUBLIC, SELECT, Namespace
+from txndb.sql.catalog.renumber import ids_in, renumbered
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.mentions import kept_texts
 from txndb.sql.ddl.partitioning.attach import without_parent
 
 
@@ -101,15 +100,10 @@ class Selection:
         for one in self.made.values():
             self._must_be_free(one, into.id)
 
-    def _needs(self, one: Any) -> Iterator[Descriptor]:
-        yield from filter(None, map(self._source.by_id, ids_in(one)))
-        names = Namespace(self._source, one.database_id, getattr(one, "search_path", ()) or PUBLIC)
-        for kept in kept_texts(one):
-            if kept.field != "body":  # which has `uses`
-                yield from names.objects_in(kept.text if kept.field == "query" else SELECT + kept.text)
-
     def _add_needs(self, one: Descriptor, database_id: int) -> None:
-        for needed in self._needs(one):
+        for needed in map(self._source.by_id, ids_in(one)):
+            if needed is None:
+                continue
             if needed.id in self.made or needed.id in self.standing or isinstance(needed, RoleDesc):
                 continue
             if isinstance(needed, TableDesc | ViewDesc):
@@ -166,6 +160,9 @@ class Selection:
 
 def _holds_values_of(own: TypeDesc, old: TypeDesc) -> bool:
     """Whether what was stored under the old type means the same, and is allowed."""
+    own, old = (
+        with_definitions(one, lambda _, __, d: Definition(d.tree) if d.tree else d) for one in (own, old)
+    )
     same = (
         replace(
             own,

@@ -10,11 +10,16 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder.coerce import coerce, type_display
-from txndb.sql.binder.definitions import parse_expression
 from txndb.sql.binder.domains import domain_of
 from txndb.sql.binder.fields import field_at
 from txndb.sql.binder.functions import CATALOG_ROWS
-from txndb.sql.binder.overloads import Overload, choose_overload, concrete_types, visible_functions
+from txndb.sql.binder.overloads import (
+    Overload,
+    callable_functions,
+    choose_overload,
+    concrete_types,
+)
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import ROWID, FunctionDesc
 from txndb.sql.catalog.rowtypes import fields_of, use_type
@@ -25,7 +30,7 @@ from txndb.sql.functions.lookup import missing
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Each, Expr, MakeArray, Operand, SetCall, walk
 from txndb.sql.types.casts import can_coerce, find_cast
-from txndb.sql.types.core import RECORD, SqlType, row_type, type_by_oid
+from txndb.sql.types.core import RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
 
 
@@ -70,11 +75,11 @@ def bind_routine(
     """A call, a `SetCall` if it returns a set; None if it means a function of the system's. `defined`: the row that a
     column definition list asks for."""
     st = binder.st
-    if node.name[-1] in _POPULATING and len(node.args) == 2:
+    if node.name[-1] in _POPULATING and len(node.args) == 2 and node.oid <= 0:
         return _populate(binder, node, defined)
     elsewhere = len(node.name) > 1 and node.name[-2] not in _SYSTEM and st.has_schema(node.name[-2])
     elsewhere = elsewhere and not function_exists(node.name[-1])
-    if not (visible_functions(st, node.name, node.pos) or procedure or elsewhere):
+    if not (callable_functions(st, node) or procedure or elsewhere):
         return None
     subqueries = len(binder.applies)
     nodes = [arg.value if isinstance(arg, ast.NamedArg) else arg for arg in node.args]
@@ -99,8 +104,16 @@ def bind_routine(
     of_groups = node.star or node.distinct or node.filter or node.order_by or node.over
     if node.within or (of_groups and function.aggregate is None):
         raise sql_error("42809", f"{function.name} is not an aggregate function", position=node.pos)
-    st.names(function.id, node)
-    if function.aggregate or (node.pos and st.demands.kept_uses is None):  # the others when they are called
+    st.relations[function.id] = None
+    if resolver := st.resolving(node):
+        casts = [
+            None
+            if arg.type.oid in (oid, UNKNOWN.oid) or type_by_oid(oid).category == "P"
+            else type_by_oid(oid)
+            for oid, arg in zip(found.args, args, strict=True)
+        ]
+        resolver.calls[node.pos] = function.id, casts
+    if function.aggregate or node.pos:  # the privilege on the others is checked when they are called
         st.demands.functions.append(function)
     return _call(binder, node, function, found, args, defined)
 
@@ -117,7 +130,7 @@ def _call(
     given = list(zip(found.places, found.args, args, strict=True))
     for at, argument in enumerate(function.arguments):
         if argument.default is not None and at not in found.places:
-            given.append((at, argument.type_oid, binder.bind(parse_expression(argument.default))))
+            given.append((at, argument.type_oid, binder.bind(restore(st.catalog, argument.default))))
     concrete = concrete_types([oid for _, oid, _ in given], [arg.type for *_, arg in given])
     inputs: list[Expr] = []
     for at, argument in enumerate(function.arguments):

@@ -14,23 +14,24 @@ from typing import Any
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
+from txndb.sql.binder.domains import base_type, find_domain
 from txndb.sql.binder.fields import all_fields, unless_null
+from txndb.sql.binder.resolver import type_node
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.rowtypes import fields_of, find_row_type
 from txndb.sql.functions import resolve
 from txndb.sql.functions.registry import EXTENSION_NAMES
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
-from txndb.sql.types import format_text, parse_text
+from txndb.sql.types import format_text
 from txndb.sql.types.casts import Cast, Context, can_coerce, cannot_cast, find_cast
-from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     INTERVAL,
     RECORD,
     TEXT,
     UNKNOWN,
-    USER_TYPES,
     SqlType,
     array_of,
     element_of,
@@ -38,20 +39,12 @@ from txndb.sql.types.core import (
     lookup_type,
     names_objects,
     type_by_oid,
-    type_owner,
 )
 from txndb.sql.types.datetime.interval import fields_typmod
 
 MOMENTS = frozenset((1082, 1114, 1184, 1266, 3908, 3910, 3912, 4533, 4534, 4535))
 """Dates, timestamps, their ranges and timetz: how they are read depends on the session and the time."""
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
-
-
-class TypedConstant(ast.Node, frozen=True, eq=False):
-    """Among a statement's `mentions`: a string that is read as a value of a user's type."""
-
-    type: SqlType
-    text: str
 
 
 def type_display(type_: SqlType) -> str:
@@ -89,23 +82,9 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
     found = find_cast(source, target, _CONTEXTS[context])
     if found is None:
         raise _no_cast(source, target, context, position)
-    if isinstance(expr, Untyped) and (target.element or target.oid) in MOMENTS and expr.position:
-        _note_moment(st, expr, target)
-    if st.mentions is not None and isinstance(expr, Untyped) and target.oid >= USER_TYPES and expr.position:
-        st.mentions.append((0, TypedConstant(target, expr.value, pos=expr.position)))
+    if st.resolver and isinstance(expr, Untyped) and expr.position and target.category not in "PX":
+        st.resolver.note_constant(expr.position, target)
     return apply_cast(expr, target, found)
-
-
-def _note_moment(st: BindContext, literal: Untyped, target: SqlType) -> None:
-    """In a text that is stored, a date or time keeps the meaning that it has now, for this session."""
-    if st.moments is None and st.stars is None:
-        return
-    value = _located(parse_text, literal.position)(target, literal.value, st.context)
-    text = format_text(target, value, EvalContext(zone=st.context.zone))
-    if st.moments is not None:
-        st.moments[literal.position] = text
-    if st.stars is not None:
-        st.stars[literal.position] = f"'{text}'"
 
 
 def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, position: int) -> Expr:
@@ -258,7 +237,21 @@ def _misfit(types: Sequence[SqlType], what: str, positions: Sequence[int]) -> in
 
 
 def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
-    """The type a statement spells; 42704 when there is none."""
+    """Return the type that a statement names, or the type below a domain. Raise 42704 if there is none."""
+    domain = find_domain(st, name)
+    if not name.oid:
+        found = _named_type(st, name)
+    else:
+        found = type_by_oid(name.oid).with_typmod(name.typmod) if domain is None else base_type(domain)
+        found = array_of(found.base).with_typmod(found.typmod) if domain and name.array_dims else found
+    if resolver := st.resolving(name):
+        resolver.types[name.pos] = (
+            node("type", domain.oid + bool(name.array_dims), -1) if domain else type_node(found)
+        )
+    return found
+
+
+def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
     modifiers = [m.value for m in name.modifiers if isinstance(m, ast.Literal) and isinstance(m.value, int)]
     if len(modifiers) != len(name.modifiers):
         raise sql_error("42601", "type modifiers must be simple constants or identifiers", position=name.pos)
@@ -295,7 +288,6 @@ def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
         found = catalog.schema(schema, info.database_id)
         stored = catalog.type(info.database_id, name.name, found.id) if found is not None else None
         if stored is not None:
-            st.names(stored.id, name)
             type_ = type_by_oid(stored.base_oid or stored.oid).with_typmod(stored.typmod)
             if name.array_dims and type_.element:
                 raise FeatureNotSupportedError(
@@ -304,7 +296,6 @@ def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
             return type_
         rows = find_row_type(catalog, info, (schema, name.name))
         if rows is not None:
-            st.names(type_owner(rows.oid), name)
             return rows
     return None
 

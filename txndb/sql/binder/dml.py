@@ -15,36 +15,36 @@ from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder.coerce import coerce, type_display
-from txndb.sql.binder.definitions import parse_expression
-from txndb.sql.binder.deparse import deparse, quote_literal
 from txndb.sql.binder.domains import constrained
 from txndb.sql.binder.expressions import ExprBinder, start_of, target_places
 from txndb.sql.binder.fields import all_fields
 from txndb.sql.binder.fk_relations import use_children, use_parents
-from txndb.sql.binder.from_clause import bind_from, make_scan
+from txndb.sql.binder.from_clause import bind_from, make_scan, over_columns
 from txndb.sql.binder.functions import identity_value
 from txndb.sql.binder.inheritance import is_append_rel, partition_condition
 from txndb.sql.binder.inline_subqueries import all_inlined, inlined
-from txndb.sql.binder.queries import QueryBinder, expand_star, output_name
+from txndb.sql.binder.queries import QueryBinder
+from txndb.sql.binder.resolver import list_node, type_node
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.subscripts import with_part
 from txndb.sql.binder.targets import ChangeTarget
 from txndb.sql.catalog.acl.lists import INSERT, SELECT, UPDATE
+from txndb.sql.catalog.definitions import Definition, Node, Reference
 from txndb.sql.catalog.descriptors import (
     ROWID,
     ColumnDesc,
     IndexDesc,
-    SequenceDesc,
     TableDesc,
     TypeDesc,
     is_rowid,
 )
-from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Call, Col, Const, Expr, MakeArray, columns_of, transform
+from txndb.sql.parse.column_names import output_name
+from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, columns_of, transform
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
-from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, row_type, type_by_oid
+from txndb.sql.types.core import INT8, REGCLASS, TEXT, SqlType, row_type, type_by_oid
 from txndb.txn.api import Lock
 
 
@@ -114,34 +114,33 @@ def default_of(st: BindContext, column: ColumnDesc) -> Expr:
     if is_rowid(column):
         st.has_effects = True
         return Call(INT8, ROWID, (), partial(_next_rowid, floor=column.floor), None, False, "v", "session")
-    text = column.default
-    if column.domain_id and text is None:
+    if column.identity:
+        return assign(st, identity_value(st, column.sequence_id), column)
+    default = column.default
+    if column.domain_id and default is None:
         domain = st.catalog.by_id(column.domain_id)
-        text = domain.default if isinstance(domain, TypeDesc) and domain.base_oid == column.type_oid else None
-        if text is None:
+        default = (
+            domain.default if isinstance(domain, TypeDesc) and domain.base_oid == column.type_oid else None
+        )
+        if default is None:
             return assign(st, Const(column_type(column), None), column)
-    if text is None:
+    if default is None:
         return Const(column_type(column), None)
-    if column.sequence_id:
-        sequence = st.catalog.by_id(column.sequence_id)
-        if isinstance(sequence, SequenceDesc) and text == next_value_text(sequence.name):
-            if column.identity:
-                return assign(st, identity_value(st, sequence.id), column)
-            text = f"nextval('{sequence.id}'::regclass)"  # found whatever the search path is
-    return bind_default(st, column, parse_expression(text))
+    return bind_default(st, column, restore(st.catalog, default))
 
 
 def bind_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Expr:
     """An expression as a column's default value."""
     binder = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions")
-    resolves_names, value = st.resolves_names, assign(st, binder.bind(expr), column)
+    resolves_names, value = st.resolves_names, assign(st, binder.bind(expr), column, start_of(expr))
     st.resolves_names = resolves_names  # An insert into a serial column must not wait for unrelated DDL.
     return value
 
 
-def next_value_text(sequence: str) -> str:
-    """The default of a SERIAL or IDENTITY column."""
-    return f"nextval({quote_literal(quote_identifier(sequence))}::regclass)"
+def next_value(sequence_id: int) -> Definition:
+    """Return the default of a SERIAL or identity column."""
+    sequence = Node("constant", (type_node(REGCLASS), Node("object", (sequence_id,))))
+    return Definition(Node("call", ("nextval", list_node([sequence]))), (Reference(sequence_id),))
 
 
 class DmlBinder:
@@ -204,6 +203,8 @@ class DmlBinder:
                     raise sql_error("42601", f'multiple assignments to same column "{column.name}"')
                 raise sql_error("42701", f'column "{name}" specified more than once', position=position)
             found.append(column)
+        if resolver := self.st.resolving(node):
+            resolver.insert_columns[node.pos] = names
         self.target.needs(INSERT, [column.position for column in found])
         return found
 
@@ -249,7 +250,7 @@ class DmlBinder:
         """`(value).*` as its fields."""
         for value in row:
             if isinstance(value, ast.FieldSelect) and value.field == "*":
-                fields = all_fields(self.st, self.queries.exprs(Scope(), "VALUES").bind(value.base))
+                fields = self.queries.exprs(Scope(), "VALUES").expand_star(value) or ()
                 yield from (replace(value, field=name) for name, _ in fields)
             else:
                 yield value
@@ -292,7 +293,9 @@ class DmlBinder:
         of_view = self.target.defaults.get(column.position)
         if of_view is not None:
             _takes_value(column, None)
-        return default_of(self.st, column if of_view is None else replace(column, default=of_view))
+        return default_of(
+            self.st, column if of_view is None else replace(column, default=of_view, identity="")
+        )
 
     def _check_width(self, places: list[int], targets: list[ColumnDesc], node: ast.Insert) -> None:
         """42601 unless there are as many expressions (at `places`) as columns."""
@@ -302,10 +305,6 @@ class DmlBinder:
         if len(places) > len(targets):
             position = places[len(targets)]
             raise sql_error("42601", "INSERT has more expressions than target columns", position=position)
-        if self.st.mentions is not None and not node.columns:
-            self.st.mentions.append(
-                (0, ast.Alias("", tuple(column.name for column in targets[: len(places)])))
-            )
 
     def _stored(self, table: TableDesc, given: dict[int, Expr]) -> tuple[Expr, ...]:
         """One expression per position: what is given, else the default."""
@@ -322,7 +321,7 @@ class DmlBinder:
         return tuple(row)
 
     def _conflict(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> Conflict:
-        arbiters = self._arbiters(self.target.stored, node)
+        arbiters = self._arbiters(self.target.stored, node, scope)
         for index in self.target.stored.named_indexes:
             if index.id in arbiters:
                 self.target.needs(SELECT, index.columns)
@@ -344,12 +343,8 @@ class DmlBinder:
         condition = self.condition(node.where, exprs, "WHERE") if node.where is not None else None
         return Conflict(arbiters, True, assignments, condition, excluded)
 
-    def _arbiters(self, table: TableDesc, node: ast.OnConflict) -> tuple[int, ...]:
-        unique = [
-            i
-            for i in (table.primary, *table.indexes)
-            if i.unique and i.valid and self._may_judge(table, i, node)
-        ]
+    def _arbiters(self, table: TableDesc, node: ast.OnConflict, scope: Scope) -> tuple[int, ...]:
+        unique = [i for i in (table.primary, *table.indexes) if i.unique and i.valid]
         deferrable = [i for i in table.indexes if i.deferral]
         wanted_columns = {e.expr.parts[-1] for e in node.elements if isinstance(e.expr, ast.ColumnRef)}
         for index in deferrable:
@@ -376,33 +371,40 @@ class DmlBinder:
             )
         if not node.elements:
             return ()
-        wanted: set[int] = set()
-        for element in node.elements:
-            column = None
-            if isinstance(element.expr, ast.ColumnRef):
-                column = self.target.columns.get(element.expr.parts[-1])
-                if column is None:
-                    name = element.expr.parts[-1]
-                    raise sql_error("42703", f'column "{name}" does not exist', position=element.pos)
-            if column is None:
-                column = next((c for c in table.columns if _holds(c, element.expr)), None)
-            wanted.add(column.position if column is not None else -1)
-        found = tuple(i.id for i in unique if set(i.columns) == wanted)
+        return self._inferred(table, unique, node, scope)
+
+    def _inferred(
+        self, table: TableDesc, unique: list[IndexDesc], node: ast.OnConflict, scope: Scope
+    ) -> tuple[int, ...]:
+        """Return the indexes that match the conflict target. A partial one needs a WHERE that implies its own."""
+        scan = make_scan(self.st, self.target.table, "")
+        named = self.target.scope(scan.columns, scope.tables[0])
+        for column, bare in zip(named.columns, self.target.scope(scan.columns, "").columns, strict=True):
+            column.source, column.origin = None, bare.origin
+        exprs = self.queries.exprs(named, "index expressions")
+        wanted = [exprs.bind_known(element.expr) for element in node.elements]
+        given = _conjuncts(exprs.bind_condition(node.target_where, "WHERE")) if node.target_where else []
+        stored = over_columns(self.st, self.target.table, scan.columns)
+
+        def value(position: int) -> Expr:
+            column = table.column_at(position)
+            held = column.generated if column.hidden else None
+            return stored.bind_known(
+                restore(self.st.catalog, held, table) if held else ast.ColumnRef((column.name,))
+            )
+
+        found = tuple(
+            index.id
+            for index in unique
+            if (index is not table.primary or table.has_primary_key)
+            and set(map(value, index.columns)) == set(wanted)
+            and (index.where < 0 or all(part in given for part in _conjuncts(value(index.where))))
+        )
         if not found:
             raise sql_error(
-                "42P10",
-                "there is no unique or exclusion constraint matching the ON CONFLICT specification",
+                "42P10", "there is no unique or exclusion constraint matching the ON CONFLICT specification"
             )
         return found
-
-    def _may_judge(self, table: TableDesc, index: IndexDesc, node: ast.OnConflict) -> bool:
-        """Whether a conflict in the index is one that the clause is about: a partial one only if it names its WHERE."""
-        if index.where < 0 or not node.elements:
-            return True
-        if node.target_where is None:
-            return False
-        given, held = _conjuncts(node.target_where), table.column_at(index.where).generated
-        return all(part in given for part in _conjuncts(parse_expression(held or "")))
 
     # --- UPDATE and DELETE
 
@@ -570,7 +572,8 @@ class DmlBinder:
             self.st, self._scope(table, columns, table.name), no_rows, clause="check constraints"
         )
         found = [
-            (c.name, exprs.bind_condition(parse_expression(c.expression), "CHECK")) for c in table.checks
+            (c.name, exprs.bind_condition(restore(self.st.catalog, c.expression, table), "CHECK"))
+            for c in table.checks
         ]
         if table.bound is not None:
             found.append((PARTITION_CHECK, partition_condition(exprs, table)))
@@ -580,14 +583,15 @@ class DmlBinder:
         self, table: TableDesc, columns: tuple[Col, ...], assigned: Collection[int] | None = None
     ) -> tuple[tuple[int, Expr], ...]:
         """What the generated columns hold, over the table's columns; those alone that depend on what is assigned."""
-        found = [column for column in table.columns if column.generated is not None]
+        found = [(column, column.generated) for column in table.columns if column.generated is not None]
         if not found or is_append_rel(table):
             return ()
         exprs = ExprBinder(
             self.st, self._scope(table, columns, table.name), no_rows, clause="column generation expressions"
         )
         bound = [
-            (c.position, assign(self.st, exprs.bind(parse_expression(c.generated or "")), c)) for c in found
+            (c.position, assign(self.st, exprs.bind(restore(self.st.catalog, value, table)), c))
+            for c, value in found
         ]
         # All are computed at once: an index's expression takes what a generated column will hold, not what it held.
         positions = {col.id: c.position for c, col in zip(table.columns, columns, strict=True)}
@@ -596,6 +600,8 @@ class DmlBinder:
             (p, transform(expr, lambda e: made.get(positions[e.id]) if isinstance(e, Col) else None))
             for p, expr in bound
         ]
+        if not any(value.text for _, value in found):  # older nodes rely on values outside the predicates
+            bound = list(guarded_by_predicates(table, dict(bound)).items())
         # While an index is being built, a row may lack its values yet, and move to where the building has been.
         if assigned is None or not all(index.valid for index in table.indexes):
             return tuple(bound)
@@ -611,40 +617,16 @@ class DmlBinder:
         bound: list[Expr] = []
         names: list[str] = []
         for target in targets:
-            if isinstance(target.expr, ast.Star):
-                for name, expr in expand_star(scope, target.expr):
-                    names.append(name)
-                    bound.append(expr)
-                continue
-            if isinstance(target.expr, ast.FieldSelect) and target.expr.field == "*":
-                fields = all_fields(self.st, exprs.bind(target.expr.base))
-                names += [name for name, _ in fields]
-                bound += [field for _, field in fields]
-                continue
-            bound.append(exprs.bind_known(target.expr))
-            names.append(target.alias or output_name(target.expr))
+            columns = exprs.expand_star(target.expr)
+            if columns is None:
+                columns = [(target.alias or output_name(target.expr), exprs.bind_known(target.expr))]
+            names += [name for name, _ in columns]
+            bound += [value for _, value in columns]
         return all_inlined(self.st, exprs.applies, bound), tuple(names)
 
 
-def _holds(column: ColumnDesc, expr: ast.Expr) -> bool:
-    """Whether it is the hidden column of an index over this expression."""
-    return (
-        column.hidden
-        and column.generated is not None
-        and _plain(parse_expression(column.generated)) == _plain(expr)
-    )
-
-
-def _conjuncts(expr: ast.Expr) -> list[ast.Expr]:
-    expr = _plain(expr)
-    if isinstance(expr, ast.BoolOp) and expr.op == "AND":
-        return [part for arg in expr.args for part in _conjuncts(arg)]
-    return [expr]
-
-
-def _plain(expr: ast.Expr) -> ast.Expr:
-    """The expression with its columns named without their table."""
-    return parse_expression(deparse(expr))
+def _conjuncts(expr: Expr) -> list[Expr]:
+    return [part for arg in expr.args for part in _conjuncts(arg)] if isinstance(expr, And) else [expr]
 
 
 _IDENTITY_ALWAYS = 'Column "{}" is an identity column defined as GENERATED ALWAYS.'
@@ -679,4 +661,13 @@ def _refuse_default(part: ast.Expr | None, value: ast.Expr) -> None:
         raise sql_error("0A000", f"cannot set {what} to DEFAULT", position=part.pos)
 
 
-__all__ = ["UNKNOWN", "BoundDml", "Conflict", "DmlBinder", "column_type", "default_of", "parse_expression"]
+def guarded_by_predicates(table: TableDesc, values: dict[int, Expr]) -> dict[int, Expr]:
+    """Make each expression of partial indexes NULL for the rows that are in none of them, instead of evaluating it."""
+    made = dict(values)
+    for at, value in values.items():
+        predicates = [index.where for index in table.indexes if at in index.columns]
+        is_predicate = any(index.where == at for index in table.indexes)
+        if table.column_at(at).hidden and min(predicates, default=-1) >= 0 and not is_predicate:
+            whens = tuple((values[one], value) for one in dict.fromkeys(predicates))
+            made[at] = Case(value.type, whens, Const(value.type, None))
+    return made

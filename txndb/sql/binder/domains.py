@@ -6,13 +6,14 @@ tested.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from txndb.errors import sql_error
-from txndb.sql.binder.definitions import parse_expression
 from txndb.sql.binder.fields import all_fields, unless_null
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.catalog.definitions import node
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import attributes_of
 from txndb.sql.parse import ast
@@ -29,8 +30,12 @@ class Binder(Protocol):
         """Bind a boolean."""
 
 
-def find_domain(st: BindContext, parts: Sequence[str], position: int = 1) -> TypeDesc | None:
-    """The domain of that name, if it is one's."""
+def find_domain(st: BindContext, name: ast.TypeName) -> TypeDesc | None:
+    """Return the domain of that name, if it names one."""
+    parts, position = name.parts, name.pos
+    if name.oid:
+        stored = st.catalog.type_by_oid(name.oid)
+        return stored if stored is not None and stored.base_oid else None
     if len(parts) == 1 and is_type_name(parts[0]):
         return None
     for schema in st.schemas_of(parts, position):
@@ -44,7 +49,7 @@ def find_domain(st: BindContext, parts: Sequence[str], position: int = 1) -> Typ
 def domain_of(st: BindContext, node: ast.Expr, bound: Expr) -> int:
     """The domain that an expression is cast to, or that its column has; 0 for none."""
     if isinstance(node, ast.Cast):
-        domain = find_domain(st, node.type.parts, node.type.pos)
+        domain = find_domain(st, node.type)
         return domain.id if domain is not None else 0
     return st.domains.get(bound.id, 0) if isinstance(bound, Col) else 0
 
@@ -61,6 +66,7 @@ def bind_check(
     column = st.new_col(type_, VALUE)
     scope = Scope()
     scope.add_table("", [VALUE], [column])
+    scope.columns[0].origin = node("domain value")
     condition = binder(scope).bind_condition(text, "CHECK")
     return transform(condition, lambda e: value if isinstance(e, Col) and e.id == column.id else None)
 
@@ -97,7 +103,7 @@ def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Sc
         return value
     operand = Operand(value.type)
     conditions = [
-        bind_check(st, parse_expression(check.expression), value.type, binder, operand)
+        bind_check(st, restore(st.catalog, check.expression), value.type, binder, operand)
         for check in domain.checks
     ]
     names = [check.name for check in domain.checks]

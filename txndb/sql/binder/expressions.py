@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
 import msgspec
@@ -37,7 +38,6 @@ from txndb.sql.binder.srf import call_of
 from txndb.sql.binder.subqueries import outer_aggregate, where_reached, with_applies
 from txndb.sql.binder.subscripts import bind_access, root_of, with_part
 from txndb.sql.binder.user_aggregates import as_aggregate
-from txndb.sql.binder.views import star_text
 from txndb.sql.binder.windows import Windows, bind_call, is_window_function
 from txndb.sql.bridge import yield_point
 from txndb.sql.functions.arrays import accumulated
@@ -176,22 +176,20 @@ class ExprBinder:
         try:
             return self._named_value(node)
         except SqlError as error:
-            return self._computed_field(error, replace(node, parts=node.parts[:-1]), node.parts[-1])
+            return self._computed_field(error, replace(node, parts=node.parts[:-1]), node.parts[-1], node.pos)
 
-    def _computed_field(self, error: SqlError, row: ast.Expr, name: str) -> Expr:
+    def _computed_field(self, error: SqlError, row: ast.Expr, name: str, position: int) -> Expr:
         """`row.name` is `name(row)` where there is no such field; `error` if there is no such function either."""
         functions = (
             visible_functions(self.st, (name,)) if error.code == "42703" and row != ast.ColumnRef(()) else []
         )
         if not any(f.inputs and f.inputs[0].type_oid >= ROW_TYPES for _, f in functions):
             raise error
-        return self.bind(ast.FunctionCall((name,), (row,), pos=row.pos))
+        return self.bind(ast.FunctionCall((name,), (row,), pos=position))
 
     def _named_value(self, node: ast.ColumnRef) -> Expr:
         found: Expr
-        if (
-            self.st.variables is not None and node.pos
-        ):  # a kept expression, which has no positions, knows of none
+        if self.st.variables is not None and node.pos:  # a stored definition knows no variables
             found = self.st.variables.resolve(
                 self.st, node, partial(resolve_column, self.st, self.scope, node)
             )
@@ -204,7 +202,7 @@ class ExprBinder:
     def _star_value(self, node: ast.Star) -> Expr:
         """`t.*` as one value is the row."""
         table = node.qualifier[-1] if node.qualifier else ""
-        found = whole_row(self.st, self.scope, table)
+        found = whole_row(self.st, self.scope, table, node)
         if found is None:
             raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
         return found
@@ -214,17 +212,22 @@ class ExprBinder:
         base = node.base
         if isinstance(base, ast.ColumnRef) and len(base.parts) == 1 and not self.scope.lookup(base.parts):
             try:
-                return resolve_column(
+                found = resolve_column(
                     self.st, self.scope, ast.ColumnRef((*base.parts, node.field), pos=base.pos)
                 )
+                if resolver := self.st.resolving(node):
+                    resolver.values[node.pos] = resolver.values[base.pos]
+                return found
             except TxndbError as error:
                 if error.code != "42P01":
                     raise
         row = self.bind(base)
+        if resolver := self.st.resolving(node):
+            resolver.row_types[node.pos] = row.type
         try:
             return named_field(self.st, row, node.field, base.pos)
         except SqlError as error:
-            return self._computed_field(error, base, node.field)
+            return self._computed_field(error, base, node.field, node.pos)
 
     def _with_part(self, node: WithPart) -> Expr:
         old = self.bind(root_of(node.target))
@@ -294,26 +297,42 @@ class ExprBinder:
         return self._compared(op, list(zip(ours, theirs, strict=True)), position)
 
     def values_of(self, row: ast.RowExpr) -> list[Expr]:
-        """The items of a row, with stars written out."""
+        """Bind the items of a row, with stars expanded."""
         values: list[Expr] = []
         for item in row.items:
-            if isinstance(item, ast.FieldSelect) and item.field == "*":
-                values += [field for _, field in all_fields(self.st, self.bind(item.base))]
-            elif isinstance(item, ast.Star):
-                values += row_fields(self.bind(item))
-                self._write_out(item)
-            else:
-                values.append(self.bind(item))
+            columns = self.expand_star(item)
+            values += [self.bind(item)] if columns is None else [value for _, value in columns]
         return values
 
-    def _write_out(self, star: ast.Star) -> None:
-        """In a view, a row has the columns of now, where their names tell them apart."""
-        if self.st.stars is not None:
-            table = star.qualifier[-1]
-            scope = next(one for one in self.scope.outwards() if one.has_table(table))
-            columns = [column for column in scope.columns if column.table == table and column.listed]
-            if len({column.name for column in columns}) == len(columns) > 0:
-                self.st.stars[star.pos] = star_text(columns)
+    def expand_star(self, node: ast.Expr) -> list[tuple[str, Expr]] | None:
+        """Return the columns that `*`, `t.*` or `(row).*` stands for, and None for any other expression."""
+        st, resolver = self.st, self.st.resolving(node)
+        if isinstance(node, ast.FieldSelect) and node.field == "*":
+            row = self.bind(node.base)
+            if not row.type.fields and row.type.category != "C":
+                raise sql_error(
+                    "42809", f"type {type_display(row.type)} is not composite", position=node.base.pos
+                )
+            if resolver:
+                resolver.row_types[node.pos] = row.type
+            return all_fields(st, row)
+        if not isinstance(node, ast.Star):
+            return None
+        chain: list[Scope] = []
+        if node.qualifier:
+            table = node.qualifier[-1]
+            chain = list(takewhile(lambda scope: not scope.has_table(table), self.scope.outwards()))
+            found = chain[-1].parent if chain else self.scope
+            if found is None or (node.qualifier[1:] and not st.has_schema(node.qualifier[-2])):
+                raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
+            columns = found.listed(table)
+        elif self.scope.tables:
+            columns = [column for column in self.scope.columns if column.starred]
+        else:
+            raise sql_error("42601", "SELECT * with no tables specified is not valid", position=node.pos)
+        if resolver:
+            resolver.stars[node.pos] = list(columns)
+        return [(column.name, _through(st, chain, column.read())) for column in columns]
 
     def _compared(self, op: str, pairs: list[tuple[Expr, Expr]], position: int) -> Expr:
         if not pairs:
@@ -580,7 +599,7 @@ class ExprBinder:
         return Case(unified[0].type, tuple(zip(conditions, unified[1:], strict=True)), unified[0])
 
     def _cast(self, node: ast.Cast) -> Expr:
-        domain = find_domain(self.st, node.type.parts, node.type.pos)
+        domain = find_domain(self.st, node.type)
         return self.in_domain(self._cast_value(node), domain.id if domain is not None else 0)
 
     def _cast_value(self, node: ast.Cast) -> Expr:
@@ -878,28 +897,27 @@ def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) ->
     current: Scope | None = scope
     while current is not None:
         found = current.lookup(node.parts)
+        found = found[node.nth - 1 : node.nth] if node.nth else found
         distinct = {c.col: c for c in found}
         if len(distinct) > 1:
             raise sql_error("42702", f'column reference "{node.parts[-1]}" is ambiguous', position=node.pos)
         if found:
             if chain and chain[-1].host is not None and isinstance(found[0].col, Col):
                 chain[-1].host.positions.setdefault(found[0].col.id, node.pos)
-            if statement.mentions is not None and node.pos and found[0].table:
-                statement.mentions.append(
-                    (found[0].relation_id, replace(node, parts=(found[0].table, found[0].name)))
-                )
+            if (resolver := statement.resolving(node)) and found[0].origin is not None:
+                resolver.values[node.pos] = found[0].origin
             return _through(statement, chain, found[0].read())
         if len(node.parts) == 2 and current.has_table(node.parts[0]):
             break  # the table hides one of the same name further out
         chain.append(current)
         current = current.parent
-    row = whole_row(statement, scope, node.parts[0]) if len(node.parts) == 1 else None
+    row = whole_row(statement, scope, node.parts[0], node) if len(node.parts) == 1 else None
     if row is None:
         raise _no_column(scope, node)
     return row
 
 
-def whole_row(statement: BindContext, scope: Scope, table: str) -> Expr | None:
+def whole_row(statement: BindContext, scope: Scope, table: str, node: ast.Node) -> Expr | None:
     """A table's name used as a value: its row. Of an outer join's missing side it is NULL, where that can be told."""
     chain: list[Scope] = []
     current: Scope | None = scope
@@ -908,19 +926,17 @@ def whole_row(statement: BindContext, scope: Scope, table: str) -> Expr | None:
         current = current.parent
     if current is None or not table:
         return None
-    fields = tuple(
-        _through(statement, chain, c.read()) for c in current.columns if c.table == table and c.listed
-    )
-    names = tuple(c.name for c in current.columns if c.table == table and c.listed)
-    type_ = type_of_row(statement, [c for c in current.columns if c.table == table and c.listed])
-    row = MakeArray(type_, fields, names)
+    columns = current.listed(table)
+    if resolver := statement.resolving(node):
+        resolver.values[node.pos] = resolver.whole_row(columns)
+    fields = tuple(_through(statement, chain, column.read()) for column in columns)
+    type_ = type_of_row(statement, columns)
+    row = MakeArray(type_, fields, tuple(column.name for column in columns))
     mark = current.marks.get(table)
     if mark is not None:
         missing = IsTest(BOOL, _through(statement, chain, mark), "NULL", False)
         return Case(type_, ((missing, Const(type_, None)),), row)
-    for column, field in zip(
-        (c for c in current.columns if c.table == table and c.listed), fields, strict=True
-    ):
+    for column, field in zip(columns, fields, strict=True):
         # The target of a data change; items of FROM have a mark if they can be missing.
         if isinstance(column.col, Col) and not column.col.nullable and current.schemas.get(table) is None:
             return Case(type_, ((IsTest(BOOL, field, "NULL", False), Const(type_, None)),), row)

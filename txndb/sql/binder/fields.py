@@ -12,7 +12,7 @@ from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.rowtypes import fields_of, row_type_of
 from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, Let, MakeArray, Operand
 from txndb.sql.plan.logical import Logical, Project
-from txndb.sql.types.core import BOOL, SqlType, row_type, type_owner
+from txndb.sql.types.core import BOOL, SqlType, row_type
 from txndb.sql.types.nested.records import Record
 
 
@@ -23,15 +23,8 @@ def field_at(row: Expr, at: int, type_: SqlType) -> Expr:
     return Call(type_, f"field {at}", (row,), itemgetter(at), f"({{0}})[{at}]")
 
 
-def _depend(st: BindContext, type_: SqlType) -> None:
-    """A view that takes a row apart depends on its type."""
-    if st.stars is not None and type_.category == "C":
-        st.relations[type_owner(type_.oid)] = None
-
-
 def all_fields(st: BindContext, row: Expr) -> list[tuple[str, Expr]]:
     """A row value's fields with their names."""
-    _depend(st, row.type)
     return [
         (name, field_at(row, at, type_)) for at, (name, type_) in enumerate(fields_of(st.catalog, row.type))
     ]
@@ -42,7 +35,8 @@ def place_of_field(st: BindContext, type_: SqlType, name: str, position: int) ->
     if type_.kind != "record":
         message = f"column notation .{name} applied to type {type_.base}, which is not a composite type"
         raise sql_error("42809", message, position=position)
-    _depend(st, type_)
+    if st.resolver is not None:
+        st.resolver.row_types[position] = type_
     for at, (known, found) in enumerate(fields_of(st.catalog, type_)):
         if known == name:
             return at, found

@@ -8,18 +8,20 @@ from typing import Protocol
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
-from txndb.sql.binder.definitions import parse_expression
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.inheritance import PROBES, expand_inheritance, is_family, levels_of, table_oid
 from txndb.sql.binder.joins import bind_join, joined, looks_back
 from txndb.sql.binder.policies import readable
 from txndb.sql.binder.recursion import bind_recursive, names_itself, reference
+from txndb.sql.binder.resolver import name_derived_columns, name_stored_columns
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.sampling import sampled
 from txndb.sql.binder.scope import BindContext, Change, Cte, Scope, ScopeColumn
 from txndb.sql.binder.table_functions import bind_functions
 from txndb.sql.binder.views import bind_view
+from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import SELECT
-from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc, holds_index_expression
 from txndb.sql.catalog.inheritance import members_of
 from txndb.sql.catalog.rowtypes import use_type
 from txndb.sql.catalog.snapshot import Relation
@@ -83,12 +85,7 @@ def bind_item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Sc
 def _item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
     match item:
         case ast.TableRef():
-            plan = _table(binder, item, scope)
-            mentions = binder.st.mentions
-            if mentions and mentions[-1][1] is item.name:
-                for column in scope.columns[len(item.alias.columns) if item.alias else 0 :]:
-                    column.relation_id = mentions[-1][0]
-            return plan
+            return _table(binder, item, scope)
         case ast.SampledTable():
             exprs = binder.exprs(scope.beside(), "functions in FROM")
             return _table(binder, item.table, scope, partial(sampled, exprs, item))
@@ -96,6 +93,7 @@ def _item(binder: QueryBinder, item: ast.FromItem, scope: Scope, lateral: Scope 
             plan, names = binder.bind_query(item.query, lateral or scope.beside())
             alias = item.alias.name if item.alias else ""
             _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+            _resolve_derived(binder.st, item, scope)
             return plan
         case ast.FunctionRef():
             return _function(binder, item, scope, lateral)
@@ -119,19 +117,35 @@ def _name_columns(
                 "42P10",
                 f'table "{alias}" has {len(names)} columns available but {len(given.columns)} columns specified',
             )
-        if st.mentions is not None:
-            st.mentions.insert(  # the table's own name stays the last
-                0, (0, ast.Alias(alias, tuple(names[: len(given.columns)])))
-            )
         names = [*given.columns, *names[len(given.columns) :]]
     scope.add_table(alias, names, cols, position=position)
     scope.schemas.setdefault(alias, "")
+
+
+def _resolve_derived(st: BindContext, item: ast.FromItem, scope: Scope, *, named: bool = True) -> None:
+    """Tell the resolver the columns of a FROM item that is no table or view. With `named` it stores their names."""
+    if resolver := st.resolving(item):
+        name_derived_columns(scope.columns, resolver.range_number(item.pos))
+        resolver.ranges[item.pos] = [column.name for column in scope.columns if column.listed and named]
 
 
 def _table(
     binder: QueryBinder, item: ast.TableRef, scope: Scope, some: Callable[[Logical], Logical] | None = None
 ) -> Logical:
     plan = _all_rows(binder, item, scope)
+    if resolver := binder.st.resolving(item):
+        stored = resolver.relations.get(item.name.pos)
+        found = (
+            binder.st.catalog.by_id(int(str(stored.fields[0])))
+            if stored and stored.kind == "relation"
+            else None
+        )
+        if isinstance(found, TableDesc | ViewDesc):
+            name_stored_columns(scope.columns, found, resolver.range_number(item.pos), found.id)
+        else:
+            _resolve_derived(
+                binder.st, item, scope, named=stored is None or bool(item.alias and item.alias.columns)
+            )
     rows = plan if some is None else some(plan)
     return readable(binder, plan, rows) if isinstance(plan, Scan) else rows
 
@@ -242,7 +256,7 @@ def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
             st.domains[col.id] = column.domain_id
             use_type(st.catalog, column.type_oid)
     held: tuple[tuple[Col, Expr], ...] = ()
-    if any(column.hidden and column.generated is not None for column in table.columns):
+    if any(map(holds_index_expression, table.columns)):
         held = _held(st, table, cols)
     return Scan(tuple(cols), table, alias, expressions=held)
 
@@ -259,9 +273,9 @@ def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col
     """What the hidden columns of its indexes hold, over the table's columns."""
     binder = over_columns(st, table, cols)
     return tuple(
-        (col, binder.bind(parse_expression(column.generated)))
+        (col, binder.bind(restore(st.catalog, column.generated, table)))
         for column, col in zip(table.columns, cols, strict=True)
-        if column.hidden and column.generated is not None
+        if column.generated is not None and holds_index_expression(column)
     )
 
 
@@ -347,6 +361,8 @@ def plan_change(st: BindContext, common: Cte) -> Change:
     if common.table.recursive and names_itself(common.table):
         message = f'recursive query "{common.table.name}" must not contain data-modifying statements'
         raise sql_error("42P19", message, position=common.table.pos)
+    if st.plan_change is None:
+        raise FeatureNotSupportedError("views must not contain data-modifying statements in WITH")
     for change in st.changes:
         if change.table is common.table:
             return change
@@ -373,11 +389,16 @@ def _changed_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logi
 
 
 def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral: Scope | None) -> Logical:
-    plan, names, alias = bind_functions(binder.exprs(lateral or scope.beside(), "functions in FROM"), item)
+    exprs = binder.exprs(lateral or scope.beside(), "functions in FROM")
+    plan, names, alias, results = bind_functions(exprs, item)
     _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
+    if resolver := binder.st.resolving(item):
+        resolver.function_range(item.pos, scope.columns, results)
     if len(names) - item.ordinality == 1 and not any(c.name == alias for c in scope.columns):
-        # the row of a function that returns single values is the value
-        scope.columns.append(ScopeColumn(alias, "", plan.columns[0], starred=False))
+        # The row of a function that returns single values is the value.
+        scope.columns.append(
+            ScopeColumn(alias, "", plan.columns[0], starred=False, origin=scope.columns[0].origin)
+        )
     return plan
 
 
@@ -397,5 +418,18 @@ def _join(binder: QueryBinder, item: ast.Join, scope: Scope, before: Scope | Non
             item.pos,
         )
         for named, column in zip(reversed(scope.columns), reversed(shown), strict=False):
-            named.source = column.source
+            named.source, named.origin = column.source, column.origin
     return plan
+
+
+def check_unreferenced_ctes(binder: QueryBinder) -> None:
+    """Bind the common tables that nothing refers to. They do not run, but must be valid."""
+    st = binder.st
+    while st.unnamed:
+        table, (common, visible) = st.unnamed.popitem()
+        st.ctes, scope = visible[: common.level], common.scope
+        yield_point(len(st.ctes) // 256)
+        if isinstance(table.query, ast.Query):
+            bind_common(binder, table, scope)
+        else:
+            plan_change(st, Cte(table, len(st.ctes), scope))

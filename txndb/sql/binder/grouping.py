@@ -10,6 +10,7 @@ from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.grouping_sets import group_by_sets
 from txndb.sql.binder.joins import PRESENT
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.definitions import PRIMARY_KEY, Reference
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.plan.expr import (
     Aggregate,
@@ -157,14 +158,14 @@ def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Expr], exprs: l
 def _dependent_columns(plan: Logical, keys: list[Expr], exprs: list[Expr], binder: ExprBinder) -> list[Expr]:
     """Columns used outside aggregates of tables whose whole primary key is grouped by (they depend on it)."""
     key_ids = {k.id for k in keys if isinstance(k, Col)}
-    allowed: set[int] = set()
+    allowed: dict[int, int] = {}
     for scan in _scans(plan):
         table: TableDesc = scan.table
         if not table.has_primary_key:
             continue
         by_position = {c.position: col for c, col in zip(table.columns, scan.columns, strict=True)}
         if all(by_position[p].id in key_ids for p in table.primary.columns):
-            allowed |= {c.id for c in scan.columns}
+            allowed |= {c.id: table.id for c in scan.columns}
     if not allowed:
         return []
     extra: dict[int, Expr] = {}
@@ -182,6 +183,8 @@ def _dependent_columns(plan: Logical, keys: list[Expr], exprs: list[Expr], binde
     for _, _, _, outer in binder.applies:
         for col, _ in outer:
             visit(col)
+    if binder.st.resolver is not None:
+        binder.st.resolver.references |= {Reference(allowed[column], PRIMARY_KEY) for column in extra}
     return list(extra.values())
 
 

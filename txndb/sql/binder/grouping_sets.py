@@ -6,7 +6,7 @@ that a way does not have.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain, combinations, product
 from typing import Final
 
@@ -99,3 +99,9 @@ def _bits(grouping: Grouping, keys: Sequence[Expr], held: Sequence[int]) -> int:
     for arg in grouping.args:
         bits = bits * 2 + (not any(keys[place] == arg for place in held))
     return bits
+
+
+def all_keys(items: Sequence[ast.Expr]) -> Iterator[ast.Expr]:
+    """Yield every key of a GROUP BY clause, as often as it is written."""
+    for item in items:
+        yield from all_keys(item.items) if isinstance(item, ast.RowExpr | ast.GroupingSet) else (item,)

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.sql.binder.definitions import parse_expression
 from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import ScopeColumn
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
+from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import ancestors_of, family_of, shown_columns
 from txndb.sql.catalog.partition_bounds import PartitionBounds, division_of
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, IsTest
@@ -37,8 +37,8 @@ def expand_inheritance(table: TableDesc) -> TableDesc:
     """The stand-in. Its last columns are the id of a row's table, and the row as that stores it."""
     at = table.next_position
     place = (
-        ColumnDesc(at, TABLEOID, _OID.oid, hidden=True, generated="0"),
-        ColumnDesc(at + 1, "", RECORD.oid, hidden=True, generated="NULL"),
+        ColumnDesc(at, TABLEOID, _OID.oid, hidden=True, generated=ALWAYS_NULL),
+        ColumnDesc(at + 1, "", RECORD.oid, hidden=True, generated=ALWAYS_NULL),
     )
     columns = [replace(column, not_null=False) for column in shown_columns(table).values()]
     return replace(
@@ -68,7 +68,9 @@ def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
 
 def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Expr, ...]:
     """Over the columns of any of its family."""
-    return tuple(exprs.bind_known(parse_expression(part.expression)) for part in table.partition_key)
+    return tuple(
+        exprs.bind_known(restore(exprs.st.catalog, part.expression, table)) for part in table.partition_key
+    )
 
 
 def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:

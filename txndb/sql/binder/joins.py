@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from msgspec.structs import replace
-
 from txndb.errors import sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import unify
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.inline_subqueries import inlined
+from txndb.sql.binder.resolver import list_node, type_node
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
 from txndb.sql.binder.subqueries import where_reached
+from txndb.sql.catalog.definitions import node
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, Param, transform
 from txndb.sql.plan.logical import Apply, Filter, Join, JoinKind, Logical, Project, Scan, is_volatile_plan
@@ -123,22 +123,34 @@ def _merge_columns(st: BindContext, item: ast.Join, left: Scope, right: Scope, n
     if item.natural:
         rights = {c.name for c in right.columns if c.starred}
         using = tuple(dict.fromkeys(c.name for c in left.columns if c.starred and c.name in rights))
-        if st.mentions is not None:
-            st.mentions.append((0, replace(item, using=using)))
     if item.using_alias:
         names.add_table(item.using_alias, [], [])
-    conditions = []
+    conditions, stored = [], []
     for at, name in enumerate(using):
         if name in using[:at]:
             raise sql_error("42701", f'column name "{name}" appears more than once in USING clause')
-        a, b = _take_name(left, name, "left"), _take_name(right, name, "right")
+        sides = _take_name(left, name, "left"), _take_name(right, name, "right")
+        a, b = (side.read() for side in sides)
         pair = unify(st, [a, b], "JOIN/USING", positions=[0, 0])
         conditions.append(fns.make_operator(st, "=", a, b))
-        names.columns.insert(at, ScopeColumn(name, item.using_alias or "", _merged(item.kind, *pair)))
+        merged = ScopeColumn(name, item.using_alias or "", _merged(item.kind, *pair))
+        names.columns.insert(at, merged)
+        if st.resolving(item):
+            stored.append(node("binary", "=", *(side.origin for side in sides)))
+            origins = [
+                side.origin if value is side.col else node("cast", side.origin, type_node(value.type))
+                for side, value in zip(sides, pair, strict=True)
+            ]
+            is_full = item.kind == "FULL"
+            merged.origin = (
+                node("call", "coalesce", list_node(origins)) if is_full else origins[merged.col is pair[1]]
+            )
+    if resolver := st.resolving(item):
+        resolver.joins[item.pos] = stored
     return conditions
 
 
-def _take_name(side: Scope, name: str, word: str) -> Expr:
+def _take_name(side: Scope, name: str, word: str) -> ScopeColumn:
     """A column of USING, which is known by its table only from now on."""
     found = side.lookup((name,))
     if not found:
@@ -146,7 +158,7 @@ def _take_name(side: Scope, name: str, word: str) -> Expr:
     if len(found) > 1:
         raise sql_error("42702", f'common column name "{name}" appears more than once in {word} table')
     found[0].unqualified = found[0].starred = False
-    return found[0].read()
+    return found[0]
 
 
 def _merged(kind: str, left: Expr, right: Expr) -> Expr:

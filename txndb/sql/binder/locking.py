@@ -41,6 +41,8 @@ def bind_locking(
     """Return the plan with its scans locking, and the tables whose rows `ClaimRows` has to lock."""
     wanted: Wanted = {}
     for clause in clauses:
+        if resolver := queries.st.resolving(clause):
+            resolver.locked |= {n.pos: c.range for n in clause.of for c in scope.columns if c.table == n.name}
         for scan in [scan for item in _from_items(clause, plan, scope) for scan in _scans_in(item)]:
             if not clause.of and any(scan.columns[0].id in ids for ids in queries.st.inlined_ctes):
                 continue

@@ -12,14 +12,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from txndb.errors import TxndbError, sql_error
 from txndb.sql import functions as builtin
 from txndb.sql.binder.functions import SET_RETURNING, set_returning
 from txndb.sql.binder.scope import BindContext
-from txndb.sql.catalog.descriptors import PUBLIC_SCHEMA_ID, FunctionDesc
-from txndb.sql.functions import function_exists, resolve
+from txndb.sql.catalog.descriptors import FunctionDesc
+from txndb.sql.functions import resolve
 from txndb.sql.functions.lookup import not_unique
 from txndb.sql.functions.registry import FUNCTIONS
 from txndb.sql.parse import ast
@@ -51,12 +51,15 @@ def visible_functions(
     if not found:
         return []
     path = [name for name in st.schemas_of(parts, position) if len(parts) > 1 or name != st.info.temporary]
-    in_public = [one for one in found if one.schema_id == PUBLIC_SCHEMA_ID]
-    if not position and len(parts) == 1 and (in_public or function_exists(parts[0])):
-        # Or a user could have a CHECK call a function of his own, by his search path.
-        found = [one for one in found if one in in_public or st.demands.user.of(one.owner_id).superuser]
     ids = [schema.id for name in path if (schema := st.catalog.schema(name, st.info.database_id))]
     return sorted(((ids.index(f.schema_id), f) for f in found if f.schema_id in ids), key=itemgetter(0))
+
+
+def callable_functions(st: BindContext, call: ast.FunctionCall) -> list[tuple[int, FunctionDesc]]:
+    """Return the users' functions that a call may mean. A call in a stored definition has been resolved."""
+    if not call.oid:
+        return visible_functions(st, call.name, call.pos)
+    return [] if call.oid == ast.BUILT_IN else [(0, cast(FunctionDesc, st.catalog.by_id(call.oid)))]
 
 
 def argument_names(call: ast.FunctionCall) -> list[str]:
@@ -118,9 +121,9 @@ def choose_overload(
     """The function that a call means; None if none fits, 42725 if several do. `domains`: of the arguments, where that
     is known."""
     names = argument_names(call)
-    visible = visible_functions(st, call.name, call.pos)
+    visible = callable_functions(st, call)
     candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
-    if len(call.name) == 1 and not names and (own := _built_in(st, call, actual)) is not None:
+    if len(call.name) == 1 and not (names or call.oid) and (own := _built_in(st, call, actual)) is not None:
         candidates.append(Overload(None, own))
 
     def precedence(one: Overload) -> tuple[int, int, bool]:

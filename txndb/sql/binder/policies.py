@@ -11,17 +11,18 @@ from functools import partial
 from typing import Protocol
 
 from txndb.errors import sql_error
-from txndb.sql.binder.definitions import parse_located
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.inheritance import table_oid
 from txndb.sql.binder.inline_subqueries import all_inlined
 from txndb.sql.binder.privileges import Demand
+from txndb.sql.binder.resolver import OWN_TABLE, name_stored_columns
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
-from txndb.sql.binder.views import inside_text
+from txndb.sql.binder.views import inside_definition
 from txndb.sql.catalog.acl.historical import NOT_FOR_THE_PAST
 from txndb.sql.catalog.acl.lists import UPDATE
+from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import PolicyDesc, TableDesc
-from txndb.sql.catalog.mentions import PUBLIC
 from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, Col, Const, Expr, Or
@@ -44,8 +45,9 @@ def policy_binder(queries: QueryBinder, table: TableDesc, cols: Sequence[Col]) -
     scope.tables.append(table.name)
     for column, col in zip(table.columns, cols, strict=True):
         if not column.hidden:
-            scope.columns.append(ScopeColumn(column.name, table.name, col, relation_id=table.id))
+            scope.columns.append(ScopeColumn(column.name, table.name, col))
     scope.columns.append(table_oid(table, cols, table.name))
+    name_stored_columns(scope.columns, table, OWN_TABLE, 0)
     return queries.exprs(scope, "policy expressions")
 
 
@@ -60,18 +62,18 @@ class Policies:
         self._st, self._authority, self._table = queries.st, demand.authority, table
         self._exprs = policy_binder(queries, table, cols)
 
-    def _bound(self, policy: PolicyDesc, text: str) -> Expr:
+    def _bound(self, policy: PolicyDesc, text: Definition) -> Expr:
         name, under_way = self._table.name, self._st.demands.in_policies
-        if text == NOT_FOR_THE_PAST:
+        if text is NOT_FOR_THE_PAST:
             detail = "It reads other tables, calls a function, or its table has other columns now."
             raise sql_error(
                 "42501", f'policy "{policy.name}" for table "{name}" cannot judge the past', detail=detail
             )
-        node = parse_located(text)
+        node = restore(self._st.catalog, text, self._table)
         if self._table.id in under_way and any(isinstance(part, ast.Query) for part in nodes_in(node)):
             raise sql_error("42P17", f'infinite recursion detected in policy for relation "{name}"')
         under_way.append(self._table.id)
-        with inside_text(self._st, PUBLIC, policy.uses, self._authority):
+        with inside_definition(self._st, self._authority):
             bound = self._exprs.bind_condition(node, "POLICY")
         under_way.pop()
         return bound

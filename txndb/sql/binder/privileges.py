@@ -47,8 +47,6 @@ class RequiredPrivileges:
         self.via: Demand | None = None
         self.authority = user
         """Whose rights on relations count for what is being bound."""
-        self.kept_uses: tuple[int, ...] | None = None
-        """Inside a view or a policy: what its names meant to its maker, who had to have USAGE of their schemas."""
         self.functions: list[FunctionDesc] = []
         self.of_scans: dict[int, Demand] = {}
         """By the id of a scan's first column."""

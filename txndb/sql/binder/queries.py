@@ -12,24 +12,23 @@ import msgspec
 
 from txndb.errors import sql_error
 from txndb.sql.binder import functions as fns
-from txndb.sql.binder.coerce import coerce, common_type, type_display, unify
+from txndb.sql.binder.coerce import coerce, common_type, unify
 from txndb.sql.binder.domains import domain_of
-from txndb.sql.binder.expressions import ExprBinder, row_fields, sort_item, start_of, target_places
-from txndb.sql.binder.fields import all_fields
+from txndb.sql.binder.expressions import ExprBinder, sort_item, start_of, target_places
 from txndb.sql.binder.from_clause import bind_from
 from txndb.sql.binder.grouping import group
-from txndb.sql.binder.grouping_sets import grouping_sets, keys_of
+from txndb.sql.binder.grouping_sets import all_keys, grouping_sets, keys_of
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.locking import bind_locking
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.srf import add_sets, contains_set
 from txndb.sql.binder.subqueries import InitPlans, columns_read
-from txndb.sql.binder.views import fields_text, star_text
 from txndb.sql.binder.windows import add_windows, named_windows
 from txndb.sql.bridge import yield_point
+from txndb.sql.catalog.definitions import Node
 from txndb.sql.parse import ast
+from txndb.sql.parse.column_names import output_name
 from txndb.sql.plan.expr import (
-    Aggregate,
     Col,
     Const,
     Expr,
@@ -292,6 +291,8 @@ class QueryBinder:
                     hint="Add the expression/function to every SELECT, or move the UNION into a FROM clause.",
                     position=start_of(key.expr),
                 )
+            if resolver := self.st.resolving(key):
+                resolver.values[key.expr.pos] = Node("literal", ("integer", plan.columns.index(col) + 1))
             items.append(sort_item(exprs, key, col))
         plan = Sort(plan.columns, plan, tuple(items))
         return self.with_ties(query, plan, items, scope) if query.with_ties else plan
@@ -361,6 +362,8 @@ class SelectBinder:
                 self._must_not_lock("DISTINCT clause")
             plan, self.claims = bind_locking(self.queries, self.query.locking, plan, self.scope)
         targets = self._targets()
+        if self.st.resolving(select):
+            self._bind_windows()
         if select.distinct and not select.distinct_on:
             for target in targets:
                 fns.must_compare(target.expr.type, start_of(target.node))
@@ -404,6 +407,19 @@ class SelectBinder:
         self.st.domains.update(zip((column.id for column in plan.columns), domains, strict=True))
         return plan, names
 
+    def _bind_windows(self) -> None:
+        """Resolve the names in the WINDOW clause, of which no call may use all."""
+        exprs = self.queries.exprs(self.scope, "window definitions", aggregates=True)
+        for spec in (window.spec for window in self.select.windows):
+            bounds = (spec.frame.start, spec.frame.end) if spec.frame else ()
+            for key in (
+                *spec.partition_by,
+                *(key.expr for key in spec.order_by),
+                *(b.offset for b in bounds if b),
+            ):
+                if key is not None:
+                    exprs.bind(key)
+
     def _must_not_lock(self, what: str) -> None:
         if self.query.locking:
             raise sql_error("0A000", f"FOR {self.query.locking[0].strength} is not allowed with {what}")
@@ -429,7 +445,11 @@ class SelectBinder:
         """One of DISTINCT ON."""
         probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
         column = output_column(node, [t.name for t in targets], probes, "SELECT DISTINCT ON")
-        return targets[-1 - column.id].expr if column is not None else self.exprs.bind_known(node)
+        return (
+            self._output_at(node, targets, -1 - column.id)
+            if column is not None
+            else self.exprs.bind_known(node)
+        )
 
     def _group(self, plan: Logical, targets: list[_Target], exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
         items = self.select.group_by
@@ -440,6 +460,11 @@ class SelectBinder:
             keys_of(*items) if sets is None else tuple(dict.fromkeys(node for keys in sets for node in keys))
         )
         keys = [self._group_key(node, targets) for node in nodes]
+        if resolver := self.st.resolving(self.select):
+            bound = {node: node for node in nodes}
+            resolver.duplicates |= {
+                key.pos: bound[key] for key in all_keys(items) if key.pos != bound[key].pos
+            }
         for node, key in zip(nodes, keys, strict=True):
             fns.must_compare(key.type, start_of(node))
             if sets is not None and keys.count(key) > 1:
@@ -478,47 +503,34 @@ class SelectBinder:
     def _targets(self) -> list[_Target]:
         targets: list[_Target] = []
         for target in self.select.targets:
-            if isinstance(target.expr, ast.Star):
-                targets += self._star(target.expr)
-                continue
-            if isinstance(target.expr, ast.FieldSelect) and target.expr.field == "*":
-                targets += (fields := self._fields(target.expr))
-                if self.st.stars is not None and fields:
-                    self.st.stars[target.pos] = fields_text(field.name for field in fields)
+            if (columns := self.exprs.expand_star(target.expr)) is not None:
+                targets += [_Target(name, value, target.expr) for name, value in columns]
                 continue
             bound = self.exprs.bind(target.expr) if self.keep_unknown else self.exprs.bind_known(target.expr)
             targets.append(_Target(target.alias or output_name(target.expr), bound, target.expr))
         return targets
 
-    def _fields(self, node: ast.FieldSelect) -> list[_Target]:
-        """`(row).*`."""
-        row = self.exprs.bind(node.base)
-        if not row.type.fields and row.type.category != "C":
-            message = f"type {type_display(row.type)} is not composite"
-            raise sql_error("42809", message, position=node.base.pos)
-        return [_Target(name, field, node) for name, field in all_fields(self.st, row)]
+    def _output_at(self, node: ast.Expr, targets: list[_Target], at: int) -> Expr:
+        """Return the output column that a key means. A stored definition has the column itself, or its number."""
+        if resolver := self.st.resolving(node):
+            written = targets[at].node
+            if isinstance(written, ast.ColumnRef):
+                resolver.duplicates[node.pos] = written
+            else:
+                resolver.values[node.pos] = Node("literal", ("integer", at + 1))
+        return targets[at].expr
 
-    def _star(self, star: ast.Star) -> list[_Target]:
-        if len(star.qualifier) > 1 and not self.st.has_schema(star.qualifier[-2]):
-            table = star.qualifier[-1]
-            raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=star.pos)
-        table = star.qualifier[-1] if star.qualifier else ""
-        scope = next((s for s in self.scope.outwards() if table and s.has_table(table)), self.scope)
-        found = expand_star(scope, star)
-        if scope is not self.scope:
-            found = list(zip((name for name, _ in found), row_fields(self.exprs.bind(star)), strict=True))
-        if self.st.stars is not None:
-            columns = [c for c in scope.columns if (c.table == table and c.listed if table else c.starred)]
-            self.st.stars[star.pos] = star_text(columns)
-        return [_Target(name, expr, star) for name, expr in found]
+    def _written_as(self, node: ast.Expr, targets: list[_Target]) -> Expr | None:
+        """Find the output column that is written as this key is. Subqueries that are written alike would be two."""
+        found = (at for at, target in enumerate(targets) if self.exprs.applies and target.is_written(node))
+        return next((self._output_at(node, targets, at) for at in found), None)
 
     def _sort_items(self, targets: list[_Target]) -> list[SortItem]:
         names = [t.name for t in targets]
         items = []
         for key in self.query.order_by:
             expr = self._output_expr(key.expr, names, targets, "ORDER BY")
-            if expr is None and self.exprs.applies:  # as in GROUP BY
-                expr = next((t.expr for t in targets if t.is_written(key.expr)), None)
+            expr = expr or self._written_as(key.expr, targets)
             items.append(sort_item(self.exprs, key, expr))
         return items
 
@@ -534,17 +546,16 @@ class SelectBinder:
             same = {id_ for id_, n in enumerate(names) if n == node.parts[0]}
             exprs = [targets[i].expr for i in sorted(same)]
             if exprs and all(e == exprs[0] for e in exprs):
-                return exprs[0]
+                return self._output_at(node, targets, min(same))
         col = output_column(node, names, probes, clause)
-        return None if col is None else targets[-1 - col.id].expr
+        return None if col is None else self._output_at(node, targets, -1 - col.id)
 
     def _group_key(self, node: ast.Expr, targets: list[_Target]) -> Expr:
         """GROUP BY: an input column wins over an output name (PostgreSQL's rule)."""
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return self.exprs.bind(node)
         key = self._output_expr(node, [t.name for t in targets], targets, "GROUP BY")
-        if key is None:  # subqueries that are written alike would be bound as two
-            key = next((t.expr for t in targets if self.exprs.applies and t.is_written(node)), None)
+        key = key or self._written_as(node, targets)
         if key is None:
             binder = self.queries.exprs(self.scope, "GROUP BY")
             binder.sets_allowed = True
@@ -672,57 +683,3 @@ def _project_early(plan: Logical, cols: list[Col], exprs: list[Expr], late: set[
         for col in columns_of(exprs[i]).values():
             made.setdefault(col, col)
     return Project(tuple(made), plan, tuple(made.values()))
-
-
-def expand_star(scope: Scope, star: ast.Star) -> list[tuple[str, Expr]]:
-    """The columns of `*` or `t.*`."""
-    if not star.qualifier:
-        if not scope.tables:
-            raise sql_error("42601", "SELECT * with no tables specified is not valid", position=star.pos)
-        return [(c.name, c.read()) for c in scope.columns if c.starred]
-    table = star.qualifier[-1]
-    if not scope.has_table(table):
-        raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=star.pos)
-    return [(c.name, c.read()) for c in scope.columns if c.table == table and c.listed]
-
-
-def output_name(node: ast.Expr) -> str:
-    """PostgreSQL's name for an unnamed output column."""
-    return _figured_name(node)[0] or "?column?"
-
-
-def _figured_name(node: ast.Expr) -> tuple[str, bool]:
-    """A name and whether it is a good one: a cast's or a CASE's name gives way to none of those, only to good ones."""
-    match node:
-        case ast.ColumnRef():
-            return node.parts[-1], True
-        case ast.FunctionCall():
-            return node.name[-1], True
-        case ast.SqlValueFunction():
-            return node.name, True
-        case ast.Cast():
-            inner, good = _figured_name(node.arg)
-            return (inner, True) if good else (node.type.name, False)
-        case ast.Case():
-            inner, good = _figured_name(node.otherwise) if node.otherwise is not None else ("", False)
-            return (inner, True) if good else ("case", False)
-        case ast.Collate():
-            return _figured_name(node.arg)
-        case ast.Binary(op="OVERLAPS"):
-            return "overlaps", True
-        case ast.Subscript() | ast.Slice():
-            return _figured_name(node.base)
-        case ast.Exists():
-            return "exists", True
-        case ast.ArrayExpr() | ast.ArraySubquery():
-            return "array", True
-        case ast.RowExpr():
-            return "row", True
-        case ast.FieldSelect():
-            return node.field, True
-        case ast.ScalarSubquery(query=ast.Query(body=ast.Select(targets=targets))) if targets:
-            return targets[0].alias or output_name(targets[0].expr), True
-    return "", False
-
-
-__all__ = ["Aggregate", "QueryBinder", "expand_star", "fns", "output_name", "transform", "type_display"]

@@ -9,10 +9,11 @@ import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.privileges import Demand, RequiredPrivileges
+from txndb.sql.binder.resolver import Resolver, list_node
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import CREATE, SELECT
+from txndb.sql.catalog.definitions import Node, node
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.rowtypes import schemas_for
 from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.parse import ast
@@ -29,12 +30,13 @@ class ScopeColumn(msgspec.Struct):
     col: Expr
     unqualified: bool = True
     starred: bool = True
-    relation_id: int = 0
-    """The table or view that has it under this very name."""
     listed: bool = True
     """Whether it is one of `table.*`."""
     source: tuple[Demand, int] | None = None
     """Its relation, and its position there."""
+    origin: Node | None = None
+    range: int | str | None = None
+    """While a definition is resolved: the stored reference to the column, and the FROM item that has it."""
 
     def read(self) -> Expr:
         """Its value, for which the statement needs a right."""
@@ -84,8 +86,8 @@ class BindContext:
         self.param_types = param_types
         self.context = context
         """The EvalContext for reading literals whose text depends on the session (time zone, names)."""
-        self.moments: dict[int, str] | None = None
-        """While a kept expression is defined: by its position, what each literal of a date or time means here."""
+        self.resolver: Resolver | None = None
+        """It is set while a definition is bound in order to be stored, and is told what each name means."""
         self.absent_params = 0
         """`$1` to this one are not given (the simple protocol has no parameters; lifted literals come after)."""
         self.all_typed = False
@@ -96,10 +98,6 @@ class BindContext:
         """Common tables that nothing named so far, with what each may see."""
         self.relations: dict[int, None] = {}
         """What of the catalogue is read, by id."""
-        self.mentions: list[tuple[int, ast.Node]] | None = None
-        """While a kept text is looked through: the id of each object that it names, and the name. Under id 0
-        what it means without naming it: the columns of a NATURAL JOIN, columns that are meant by their place (as an
-        `ast.Alias`), and the types of constants."""
         self.variables: Any = None
         """In a function: what names mean beside columns (`variables.Variables`)."""
         self.calls = False
@@ -108,8 +106,6 @@ class BindContext:
         """Columns of subqueries whose errors are raised only where they are read (`subqueries.where_reached`)."""
         self.has_effects = self.may_write = False
         """Whether it calls a volatile built-in function such as nextval(), and whether a user's volatile one."""
-        self.stars: dict[int, str] | None = None
-        """While a view is defined: by its position, what each star, date and time stands for."""
         self.is_top = True
         """Whether the WITH that is bound next is the statement's own."""
         self.changes: list[Change] = []
@@ -128,6 +124,12 @@ class BindContext:
         self.domains: dict[int, int] = {}
         """Column id -> the domain of its values, or of their elements; 0 for none."""
 
+    def with_parameters(self, types: list[SqlType | None]) -> BindContext:
+        """Return the context for one of several statements that are resolved together."""
+        made = type(self)(self.catalog, self.info, self.virtual, types, self.context)
+        made.resolver = self.resolver
+        return made
+
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
         """A column id nobody uses yet."""
         self._columns += 1
@@ -138,19 +140,13 @@ class BindContext:
         """The id that `new_col` gives out next."""
         return self._columns + 1
 
-    def names(self, object_id: int, name: ast.Node) -> None:
-        """Note that the statement names a relation, function or type."""
-        self.relations[object_id] = None
-        if self.mentions is not None and name.pos:
-            self.mentions.append((object_id, name))
+    def resolving(self, node: ast.Node) -> Resolver | None:
+        """Return the resolver if the node belongs to the new definition. Restored syntax has no positions."""
+        return self.resolver if node.pos else None
 
     def schemas_of(self, parts: Sequence[str], position: int) -> tuple[str, ...]:
-        """Where a function or type is looked for. A kept expression, which has no positions, names every schema but
-        public, and so means the same to all sessions."""
-        if position and self.demands.kept_uses is None:
-            return self.info.schemas_to_search(self.catalog, parts[-2] if len(parts) > 1 else None, position)
-        path = schemas_for(self.info, parts)
-        return path if position or len(parts) > 1 else ("public", *path)
+        """Return the schemas in which a function or type is looked for."""
+        return self.info.schemas_to_search(self.catalog, parts[-2] if len(parts) > 1 else None, position)
 
     def new_outer(self) -> int:
         """A parameter for a column of an enclosing query."""
@@ -190,9 +186,10 @@ class BindContext:
         ]
         self.ctes += frames
         visible = list(self.ctes) if tables else []
-        for table, frame in zip(tables if self.demands.kept_uses is None else (), frames, strict=False):
+        for table, frame in zip(tables, frames, strict=True):
             yield_point(10)
-            self.unnamed[table] = frame[table.name], visible
+            if table.pos:  # the common tables of a stored definition have been checked
+                self.unnamed[table] = frame[table.name], visible
         self.is_top = False
 
     def find_cte(self, name: str) -> Cte | None:
@@ -205,21 +202,30 @@ class BindContext:
         return None
 
     def find_relation(self, name: ast.Name) -> Relation | VirtualTable:
-        """Whatever has rows, by name and search path; pg_catalog is searched first."""
+        """Find a table, view or sequence. pg_catalog is searched before the search path."""
+        found = cast(Relation, self.catalog.by_id(name.oid)) if name.oid else self.search_relation(name)
+        if isinstance(found, VirtualTable):
+            stored = node("name", list_node((found.schema, found.name)), False)
+        else:
+            stored, self.relations[found.id] = node("relation", found.id, name.only), None
+        if resolver := self.resolving(name):
+            resolver.relations[name.pos] = stored
+        return found
+
+    def search_relation(self, name: ast.Name) -> Relation | VirtualTable:
         if name.database is not None and name.database != self.info.database:
             raise sql_error(
                 "0A000", f'cross-database references are not implemented: "{name}"', position=name.pos
             )
-        for schema in self._schemas(name):
-            virtual = self.virtual.find(schema, name.name)
-            if virtual is not None:
+        path = self.schemas_of(name.parts, name.pos)
+        filled = self.catalog.descriptors.get(self.demands.filled)
+        if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # its query means another table
+            path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
+        for schema in path if name.schema is not None else ("pg_catalog", *path):
+            if (virtual := self.virtual.find(schema, name.name)) is not None:
                 return virtual
             found = self.catalog.schema(schema, self.info.database_id)
-            if found is None:
-                continue
-            relation = self.catalog.relation(self.info.database_id, name.name, found.id)
-            if relation is not None:
-                self.names(relation.id, name)
+            if found and (relation := self.catalog.relation(self.info.database_id, name.name, found.id)):
                 return relation
         raise sql_error("42P01", f'relation "{name}" does not exist', position=name.pos)
 
@@ -242,26 +248,6 @@ class BindContext:
         """Whether there is one of that name."""
         system = name in ("pg_catalog", "information_schema", "pg_temp")
         return system or self.catalog.schema(name, self.info.database_id) is not None
-
-    def _schemas(self, name: ast.Name) -> tuple[str, ...]:
-        uses, here = self.demands.kept_uses, self.info.database_id
-        if uses is None:
-            path = self.info.schemas_to_search(self.catalog, name.schema, name.pos)
-            filled = self.catalog.descriptors.get(self.demands.filled)
-            if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # its query means a namesake
-                path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
-        else:
-            path = schemas_for(self.info, name.parts)
-            for one in path:  # nobody puts a relation of his own in the place of the one that was meant
-                schema = self.catalog.schema(one, here)
-                if (
-                    schema
-                    and (found := self.catalog.relation(here, name.name, schema.id))
-                    and found.id in uses
-                ):
-                    path = (one,)
-                    break
-        return path if name.schema is not None else ("pg_catalog", *path)
 
 
 def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
@@ -352,6 +338,10 @@ class Scope:
         if len(parts) > 4 or (len(parts) > 2 and self.schemas.get(table, parts[-3]) != parts[-3]):
             return []
         return [c for c in self.columns if c.name == name and c.table == table]
+
+    def listed(self, table: str) -> list[ScopeColumn]:
+        """Return the columns of `table.*`."""
+        return [column for column in self.columns if column.table == table and column.listed]
 
     def has_table(self, alias: str) -> bool:
         """Whether a FROM item has that alias."""

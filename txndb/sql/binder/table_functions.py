@@ -21,7 +21,7 @@ from txndb.sql.functions.json_records import ROW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Expr, SetCall
 from txndb.sql.plan.logical import FunctionScan, Logical, Project, ValuesRows
-from txndb.sql.types.core import INT8, RECORD, SqlType, row_type
+from txndb.sql.types.core import INT8, RECORD, TEXT, SqlType, row_type
 from txndb.sql.types.nested.records import Record, field_types
 
 
@@ -33,8 +33,8 @@ class _Rows(NamedTuple):
     results: Sequence[tuple[SqlType, str]]
 
 
-def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, list[str], str]:
-    """The rows, the names of their columns, and that of the item."""
+def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, list[str], str, list[SqlType]]:
+    """Return the rows, the names of their columns, the name of the item, and the types of the results."""
     st, first = exprs.st, item.call
     alias = item.alias.name if item.alias else _name(first)
     defined = (
@@ -63,17 +63,17 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
             raise _needs_no_definitions(item)
         row = Call(defined, "defined", columns[:1], partial(_as_defined, defined))
         plan = Project((st.new_col(defined, alias), *columns[1:]), plan, (row, *columns[1:]))
-    names = [column.name for column in columns]
+    names, types = [column.name for column in columns], [column.type for column in plan.columns]
     if defined is None or _name(first) not in ROW_FUNCTIONS:
         plan, names = spread_rows(st, plan, names)
-    return _in_domains(exprs, plan, item.definitions), names, alias
+    return _in_domains(exprs, plan, item.definitions), names, alias, [TEXT] * len(names) if defined else types
 
 
 def _in_domains(exprs: ExprBinder, plan: Logical, definitions: Sequence[ast.ColumnType]) -> Logical:
     """Test the rows of a function against the domains that its column definition list names."""
     values: list[Expr] = list(plan.columns)
     for at, definition in enumerate(definitions):
-        domain = find_domain(exprs.st, definition.type.parts)
+        domain = find_domain(exprs.st, definition.type)
         values[at] = exprs.in_domain(values[at], domain.id if domain is not None else 0)
     if tuple(values) == plan.columns:
         return plan

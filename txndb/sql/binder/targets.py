@@ -17,13 +17,15 @@ from txndb.sql.binder import functions as fns
 from txndb.sql.binder.from_clause import make_scan, named_scan
 from txndb.sql.binder.inheritance import expand_inheritance, is_family, table_oid
 from txndb.sql.binder.inline_subqueries import inlined
-from txndb.sql.binder.overloads import visible_functions
+from txndb.sql.binder.overloads import callable_functions
 from txndb.sql.binder.privileges import Demand
 from txndb.sql.binder.queries import QueryBinder
+from txndb.sql.binder.resolver import name_stored_columns
 from txndb.sql.binder.scope import BindContext, Scope, ScopeColumn
-from txndb.sql.binder.views import bind_view, inside_view, query_of_view
+from txndb.sql.binder.views import bind_view, inside_definition, query_of_view
 from txndb.sql.catalog.acl.lists import SELECT
-from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc
+from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, IndexDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.parse import ast
@@ -51,7 +53,7 @@ class ChangeTarget:
     def __init__(self, queries: QueryBinder, name: ast.Name, event: str) -> None:
         self._queries, self._event = queries, event
         st = self._st = queries.st
-        self.name = name.name
+        self.name, self._named = name.name, name
         self.views: list[ViewDesc] = []
         """The outermost first."""
         self._demands: list[Demand] = []
@@ -59,7 +61,7 @@ class ChangeTarget:
         found = self._find(name)
         while isinstance(found, ViewDesc) and not has_instead(found, event):
             self.views.append(found)
-            with inside_view(st, found):
+            with inside_definition(st, st.demands.inside(found)):
                 name = self._only_relation(found).name
                 found = self._find(name)
         self.instead = found if isinstance(found, ViewDesc) else None
@@ -75,7 +77,7 @@ class ChangeTarget:
         self.stored, self._only = self.table, name.only or event == "INSERT"
         if is_family(self.table, only=self._only):
             self.table = expand_inheritance(self.table)
-        self.defaults: dict[int, str] = {}
+        self.defaults: dict[int, Definition] = {}
         """Those that views give to the table's columns, by position."""
         self.columns: dict[str, ColumnDesc | None] = {c.name: c for c in self.table.columns if not c.hidden}
         """The table's column for each name; None for what a view computes."""
@@ -101,7 +103,10 @@ class ChangeTarget:
         for right in rights:
             self.needs(right, ())
         for view, above, below in zip(self.views, self._demands, self._demands[1:], strict=False):
-            if SELECT not in above.columns and cast(ast.Select, query_of_view(view.query).body).where is None:
+            if (
+                SELECT not in above.columns
+                and cast(ast.Select, query_of_view(self._st, view).body).where is None
+            ):
                 below.columns.pop(SELECT, None)  # nobody reads what the view shows
         return self._demands[-1]
 
@@ -110,7 +115,7 @@ class ChangeTarget:
         return sql_error("55000", f'cannot {_VERBS[self._event]} view "{view.name}"', hint=hint)
 
     def _only_relation(self, view: ViewDesc) -> ast.TableRef:
-        found = simple_source(self._st, query_of_view(view.query))
+        found = simple_source(self._st, query_of_view(self._st, view))
         if found is None:
             raise self._refused(view)
         return found
@@ -152,13 +157,13 @@ class ChangeTarget:
         conditions = []
         for at in reversed(range(depth, len(self.views))):
             view = self.views[at]
-            select = cast(ast.Select, query_of_view(view.query).body)
+            select = cast(ast.Select, query_of_view(self._st, view).body)
             source = cast(ast.TableRef, select.from_[0])
             exprs = self._queries.exprs(_scope(source.alias or ast.Alias(source.name.name), columns), "")
             exprs.scope.read_from(self._demands[at + 1])
             if at == len(self.views) - 1 and self.instead is None:
                 exprs.scope.columns.append(table_oid(self.table, cols, exprs.scope.tables[0]))
-            with inside_view(self._st, view):
+            with inside_definition(self._st, self._st.demands.inside(view)):
                 values = [inlined(self._st, exprs.applies, exprs.bind_known(t.expr)) for t in select.targets]
                 if select.where is not None:
                     conditions.append(
@@ -173,6 +178,10 @@ class ChangeTarget:
         scope.read_from(self._demands[0])
         if not self.views and self.instead is None and alias != "excluded":
             scope.columns.append(table_oid(self.table, cols, alias))
+        if resolver := self._st.resolving(self._named):
+            named = cast(TableDesc, self._demands[0].relation)
+            range_ = alias if alias in ("excluded", "") else resolver.range_number(self._named.pos)
+            name_stored_columns(scope.columns, named, range_, named.id)
         return scope
 
     def rows(self, alias: str, lock: Lock = Lock.EXCLUSIVE) -> Logical:
@@ -218,7 +227,7 @@ def has_instead(view: ViewDesc, event: str) -> bool:
 
 def view_as_table(view: ViewDesc) -> TableDesc:
     """What stands for a view with INSTEAD OF triggers."""
-    key = ColumnDesc(len(view.columns), "", INT4.oid, hidden=True, generated="0")
+    key = ColumnDesc(len(view.columns), "", INT4.oid, hidden=True, generated=ALWAYS_NULL)
     primary = IndexDesc(view.id, view.name, (key.position,), (False,))
     columns = (*view.columns, key)
     return TableDesc(
@@ -257,7 +266,7 @@ def _changes_rows(st: BindContext, node: ast.Node) -> bool:
     if not isinstance(node, ast.FunctionCall):
         return isinstance(node, ast.FieldSelect) and node.field == "*"
     name = node.name[-1]
-    own = any(function.returns_set or function.aggregate for _, function in visible_functions(st, node.name))
+    own = any(function.returns_set or function.aggregate for _, function in callable_functions(st, node))
     return (
         own
         or node.over is not None

@@ -89,7 +89,7 @@ def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Expr, apply: 
         return call
     args = tuple(arg.value if isinstance(arg, ast.NamedArg) else arg for arg in node.args)
     known = len(binder.applies)
-    gathered = binder.bind(replace(node, name=(GATHER,), args=args, variadic=False))
+    gathered = binder.bind(replace(node, name=(GATHER,), oid=ast.BUILT_IN, args=args, variadic=False))
     if not isinstance(gathered, Aggregate | WindowCall):
         raise FeatureNotSupportedError(
             "a user's aggregate over an outer query's columns alone is not supported", position=node.pos

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.fields import all_fields, named_field
-from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.scope import BindContext, ScopeColumn
+from txndb.sql.catalog.definitions import Node
 from txndb.sql.catalog.descriptors import ArgumentDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.parse import ast
@@ -57,6 +58,9 @@ class Variables(msgspec.Struct, frozen=True):
             raise sql_error(
                 "42703", f'record "{node.parts[-2]}" has no field "{fields[0]}"', position=node.pos
             )
+        if (resolver := st.resolving(node)) and isinstance(value, Param):
+            stored = Node("parameter", (value.index + 1,))
+            resolver.values[node.pos] = resolver.field(stored, value.type, fields[0]) if fields else stored
         return named_field(st, value, fields[0]) if fields else value
 
     def _find(self, st: BindContext, parts: tuple[str, ...]) -> tuple[Expr, tuple[str, ...]] | None:
@@ -85,7 +89,12 @@ class Variables(msgspec.Struct, frozen=True):
                 return [expr]
             if value.type == RECORD:
                 raise not_assigned(expr.qualifier[-1])
-            return [ast.ColumnRef((*expr.qualifier, name), pos=expr.pos) for name, _ in all_fields(st, value)]
+            names = [name for name, _ in all_fields(st, value)]
+            if (resolver := st.resolving(expr)) and isinstance(value, Param):
+                resolver.values[expr.pos] = stored = Node("parameter", (value.index + 1,))
+                origins = ((name, resolver.field(stored, value.type, name)) for name in names)
+                resolver.stars[expr.pos] = [ScopeColumn(name, "", value, origin=one) for name, one in origins]
+            return [ast.ColumnRef((*expr.qualifier, name), pos=expr.pos) for name in names]
 
         def change(node: ast.Node) -> ast.Node:
             match node:
@@ -110,7 +119,7 @@ class Variables(msgspec.Struct, frozen=True):
                     return ast.FunctionRef(call, node.alias or ast.Alias(name.name), pos=node.pos)
             return node
 
-        return rebuilt(tree, change)
+        return rebuilt(tree, change) if tree.pos else tree  # a stored body has been resolved
 
 
 def _table_names(node: ast.Node) -> tuple[str, ...]:

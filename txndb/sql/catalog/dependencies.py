@@ -1,15 +1,188 @@
-"""The dependency graph: which objects each catalog object needs in order to exist."""
+"""The dependency graph: what each object, and each part of one, needs in order to exist.
+
+The edges are stored with the dependent object: in the references of its definitions, and in fields such as a column's
+type. `Catalog.dependents` is the index in the other direction. DROP, ALTER TYPE, RESTORE and pg_depend read only this.
+"""
 
 from __future__ import annotations
 
-from txndb.sql.catalog.descriptors import Descriptor, FunctionDesc, TableDesc, ViewDesc
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, Literal, NamedTuple, TypeVar, assert_never
+
+from msgspec.structs import replace
+
+from txndb.sql.catalog.definitions import PRIMARY_KEY, WHOLE_OBJECT, Definition
+from txndb.sql.catalog.descriptors import (
+    ArgumentDesc,
+    ColumnDesc,
+    DatabaseDesc,
+    Descriptor,
+    FunctionDesc,
+    RoleDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.types.core import USER_TYPES, type_owner
+
+D = TypeVar("D")
+Part = Literal[
+    "", "rule", "column", "default", "check", "index", "foreign key", "trigger", "policy", "statistics", "key"
+]
+STORED_AS_TEXT: Final = 1
+"""Objects that still have to be migrated (`ddl.legacy`) count as the dependents of this id, which no object has."""
+
+
+class Address(NamedTuple):
+    """An object, or one of its parts. `key` is the position of a column or of its default, the name of a CHECK, or an
+    id. A "rule" is the query of a view. A "key" is the unique index over a set of columns, or with None the primary
+    one."""
+
+    object_id: int
+    part: Part = ""
+    key: Any = None
+
+
+class Edge(NamedTuple):
+    """`source` depends on `target`. An automatic dependent is dropped with its target even without CASCADE."""
+
+    source: Address
+    target: Address
+    automatic: bool = False
+
+
+def _of_definition(
+    source: Address, definition: Definition | None, *, automatic: bool = False
+) -> Iterator[Edge]:
+    """With `automatic`, the dependencies on the columns of its own table are automatic."""
+    for object_id, column in definition.references if definition else ():
+        target = Address(object_id or source.object_id)
+        if column != WHOLE_OBJECT:
+            target = (
+                Address(target[0], "key") if column == PRIMARY_KEY else Address(target[0], "column", column)
+            )
+        yield Edge(source, target, automatic and not object_id)
+
+
+def _of_types(source: Address, typed: Iterable[ColumnDesc | ArgumentDesc]) -> Iterator[Edge]:
+    for one in typed:
+        if one.domain_id or one.type_oid >= USER_TYPES:
+            yield Edge(source, Address(one.domain_id or type_owner(one.type_oid)))
+
+
+def _on_columns(
+    source: Address, table_id: int, positions: Iterable[int], *, automatic: bool
+) -> Iterator[Edge]:
+    return (Edge(source, Address(table_id, "column", position), automatic) for position in positions)
+
+
+def _of_relation(relation: TableDesc | ViewDesc) -> Iterator[Edge]:
+    own = relation.id
+    yield from _of_definition(Address(own, "rule"), relation.query)
+    for column in relation.columns:
+        source = Address(own, "column", column.position)
+        if not column.hidden:
+            yield from _of_types(Address(own) if relation.query else source, [column])
+            yield from _of_definition(source, column.generated)
+        if column.default is not None:
+            yield Edge(default := Address(own, "default", column.position), source, True)
+            yield from _of_definition(default, column.default)
+    for trigger in relation.triggers:
+        yield Edge(source := Address(own, "trigger", trigger.id), Address(trigger.function_id))
+        yield from _on_columns(source, own, trigger.columns, automatic=False)
+        yield from _of_definition(source, trigger.when)
+
+
+def _of_table(table: TableDesc) -> Iterator[Edge]:
+    own = table.id
+    yield from (Edge(Address(own), Address(parent), table.bound is not None) for parent in table.parent_ids)
+    for key_part in table.partition_key:
+        yield from _of_definition(Address(own), key_part.expression)
+    for index in table.named_indexes:
+        source = Address(own, "index", index.id)
+        for column in table.columns:
+            if column.position in (*index.columns, *index.include, index.where):
+                if column.hidden:
+                    yield from _of_definition(source, column.generated, automatic=True)
+                else:
+                    yield Edge(source, Address(own, "column", column.position), True)
+    for check in table.checks:
+        yield from _of_definition(Address(own, "check", check.name), check.expression, automatic=True)
+    for key in table.foreign_keys:
+        yield from _on_columns(
+            source := Address(own, "foreign key", key.id), own, key.columns, automatic=True
+        )
+        yield from _on_columns(source, key.table_id, key.referenced, automatic=False)
+        yield Edge(source, Address(key.table_id, "key", key.referenced))
+    for policy in table.policies:
+        yield Edge(source := Address(own, "policy", policy.id), Address(own), True)
+        yield from (*_of_definition(source, policy.using), *_of_definition(source, policy.check))
+    for one in table.statistics:
+        yield from _of_definition(Address(own, "statistics", one.id), one.expression, automatic=True)
+
+
+def edges_of(found: Descriptor) -> Iterator[Edge]:
+    """Yield the edges that lead from an object and its parts. Its schema, database and owner are not among them."""
+    whole = Address(found.id)
+    match found:
+        case TableDesc():
+            yield from (*_of_relation(found), *_of_table(found))
+        case ViewDesc():
+            yield from _of_relation(found)
+        case SequenceDesc():
+            if found.owner_table_id:
+                yield Edge(whole, Address(found.owner_table_id, "column", found.owner_position), True)
+        case TypeDesc():
+            yield from _of_types(whole, [ArgumentDesc("", found.base_oid, found.domain_id)])
+            yield from _of_definition(whole, found.default)
+            for check in found.checks:
+                yield from _of_definition(Address(found.id, "check", check.name), check.expression)
+            for column in found.columns:
+                yield from _of_types(Address(found.id, "column", column.position), [column])
+        case FunctionDesc():
+            yield from _of_types(whole, (*found.arguments, found.result))
+            for definition in (found.sql_body, *(argument.default for argument in found.arguments)):
+                yield from _of_definition(whole, definition)
+            if (aggregate := found.aggregate) is not None:
+                yield from _of_types(whole, [ArgumentDesc("", aggregate.state_oid)])
+                callees = (one.function_id for one in (aggregate.step, aggregate.final) if one)
+                yield from (Edge(whole, Address(callee)) for callee in callees if callee)
+        case DatabaseDesc() | SchemaDesc() | RoleDesc():
+            pass
+        case _:
+            assert_never(found)
 
 
 def referenced_ids(descriptor: Descriptor) -> set[int]:
-    """Return the ids of the relations, types and functions that an object depends on."""
-    match descriptor:
-        case ViewDesc() | FunctionDesc():
-            return set(descriptor.uses)
-        case TableDesc():
-            return {*descriptor.parent_ids, *(key.table_id for key in descriptor.foreign_keys)}
-    return set()
+    """Return the ids of the other relations, types and functions that an object depends on."""
+    found = {edge.target.object_id for edge in edges_of(descriptor)} - {descriptor.id}
+    if any(one.text and one.tree is not None for one in definitions_in(descriptor)):
+        found.add(STORED_AS_TEXT)
+    return found
+
+
+_HOLDERS: Final = ("columns", "checks", "statistics", "partition_key", "triggers", "policies", "arguments")
+_FIELDS: Final = ("query", "sql_body", "default", "generated", "expression", "when", "using", "check")
+
+
+def definitions_in(holder: object) -> Iterator[Definition]:
+    """Yield all definitions of an object."""
+    yield from filter(None, (getattr(holder, name, None) for name in _FIELDS))
+    if isinstance(holder, Descriptor):
+        for part in (part for name in _HOLDERS for part in getattr(holder, name, ())):
+            yield from definitions_in(part)
+
+
+def with_definitions(holder: D, change: Callable[[Any, str, Definition], Definition | None]) -> D:
+    """Replace all definitions of an object. `change` gets the part that holds each one, and the name of its field."""
+    fields: dict[str, Any] = {
+        name: change(holder, name, found) for name in _FIELDS if (found := getattr(holder, name, None))
+    }
+    if isinstance(holder, Descriptor):
+        parts = ((name, getattr(holder, name, ())) for name in _HOLDERS)
+        fields |= {
+            name: tuple(with_definitions(part, change) for part in found) for name, found in parts if found
+        }
+    return replace(holder, **fields) if fields else holder  # type: ignore[type-var]

@@ -9,6 +9,7 @@ Invariants:
 3. `primary` always exists: a table without a primary key has one over its hidden column `rowid`.
 4. An index over an expression is one over a hidden generated column that holds its value; so is its WHERE.
 5. An index's entries live under (table id, index id); a rewrite gives the index a new id, never the same one again.
+6. The fields `search_path` and `uses` are set only while definitions are stored as text (`ddl.legacy`).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.sql.catalog.definitions import Definition, decode_definition, encode_definition, node
 from txndb.sql.types.core import ROW_TYPES, USER_TYPES
 
 FIRST_USER_ID: Final = 16384
@@ -67,28 +69,28 @@ class DefaultAcl(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class PolicyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A policy of row-level security. `using` and `check` are SQL text over the table's columns."""
+    """A policy of row-level security."""
 
     id: int
     name: str
     command: str = "ALL"
     permissive: bool = True
     role_ids: tuple[int, ...] = (PUBLIC,)
-    using: str | None = None
-    check: str | None = None
+    using: Definition | None = None
+    check: Definition | None = None
     uses: tuple[int, ...] = ()
     comment: str = ""
 
 
 class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One column. `default` is SQL text; `missing` is the text form of the value of rows older than the column."""
+    """A column. `missing` is the text form of the value of rows older than the column."""
 
     position: int
     name: str
     type_oid: int
     typmod: int = -1
     not_null: bool = False
-    default: str | None = None
+    default: Definition | None = None
     missing: str | None = None
     sequence_id: int = 0
     """The sequence a SERIAL column owns, 0 for none."""
@@ -97,8 +99,8 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """GENERATED … AS IDENTITY: "a"lways (a value is given by OVERRIDING SYSTEM VALUE only) or by "d"efault."""
     comment: str = ""
     """What COMMENT ON says of it."""
-    generated: str | None = None
-    """GENERATED ALWAYS AS (…) STORED: SQL text over the table's columns, evaluated whenever the row is written."""
+    generated: Definition | None = None
+    """GENERATED ALWAYS AS (…) STORED. It is evaluated whenever the row is written."""
     domain_id: int = 0
     """The domain it, or each element of it, was declared with; `type_oid` is that of the type below. 0 for none."""
     fields: tuple[ColumnDesc, ...] = ()
@@ -158,10 +160,10 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class CheckDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A CHECK constraint; `expression` is SQL text over the table's columns."""
+    """A CHECK constraint."""
 
     name: str
-    expression: str
+    expression: Definition
     valid: bool = True
     """Whether all rows were tested (NOT VALID: only those that are written)."""
     comment: str = ""
@@ -208,8 +210,8 @@ class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     for_each_row: bool = False
     columns: tuple[int, ...] = ()
     """UPDATE OF, by position."""
-    when: str | None = None
-    """SQL text over `old` and `new`."""
+    when: Definition | None = None
+    """A condition over `old` and `new`."""
     arguments: tuple[str, ...] = ()
     old_table: str = ""
     new_table: str = ""
@@ -227,19 +229,25 @@ class StatisticsDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 
     id: int
     name: str
-    expression: str
+    expression: Definition
     kinds: tuple[str, ...] = ()
     target: int = -1
     comment: str = ""
 
 
 class KeyPart(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A part of a partition key: SQL text over the table's columns. `column`: its name, if it is just one."""
+    """A part of a partition key. `column` is the name of the column, if the expression is just one."""
 
-    expression: str
+    expression: Definition
     type_oid: int
     typmod: int = -1
     column: str = ""
+    text: str = ""
+    """The expression as it was written, for messages."""
+
+    @property
+    def label(self) -> str:
+        return self.column or self.text or self.expression.text
 
 
 class Datum(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -267,6 +275,14 @@ def is_rowid(column: ColumnDesc) -> bool:
     return column.hidden and column.generated is None
 
 
+ALWAYS_NULL: Final = Definition(node("literal", "null", None))
+"""It marks the hidden columns that the binder adds to a table for one statement, and fills itself."""
+
+
+def holds_index_expression(column: ColumnDesc) -> bool:
+    return column.hidden and column.generated is not None and column.generated is not ALWAYS_NULL
+
+
 class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     """A table with its indexes and constraints. `columns` are the live ones, by ascending position."""
 
@@ -281,10 +297,9 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
     indexes: tuple[IndexDesc, ...] = ()
     checks: tuple[CheckDesc, ...] = ()
     comment: str = ""
-    query: str = ""
-    """Of a materialized view: what fills it."""
+    query: Definition | None = None
+    """The query of a materialized view."""
     search_path: tuple[str, ...] = ()
-    """Where its query looks for names."""
     foreign_keys: tuple[ForeignKeyDesc, ...] = ()
     referenced_by: tuple[int, ...] = ()
     """The ids of the tables with foreign keys to this one, perhaps itself."""
@@ -375,17 +390,16 @@ class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequenc
 
 
 class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
-    """A view. `query` names columns where it was written with stars; names are looked up by `search_path`."""
+    """A view."""
 
     id: int
     database_id: int
     schema_id: int
     name: str
     columns: tuple[ColumnDesc, ...]
-    query: str
+    query: Definition
     search_path: tuple[str, ...]
     uses: tuple[int, ...]
-    """The relations, functions and types that it names."""
     comment: str = ""
     options: tuple[tuple[str, str], ...] = ()
     """`check_option` and others of WITH (…)."""
@@ -521,7 +535,7 @@ class TypeDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="type"):
     base_oid: int = 0
     typmod: int = -1
     not_null: bool = False
-    default: str | None = None
+    default: Definition | None = None
     checks: tuple[CheckDesc, ...] = ()
     """Over one column, `value`."""
     domain_id: int = 0
@@ -547,7 +561,7 @@ class ArgumentDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     domain_id: int = 0
     mode: str = "i"
     """"i"n, "o"ut, "b"oth, "v"ariadic, or a column of RETURNS "t"ABLE."""
-    default: str | None = None
+    default: Definition | None = None
 
 
 class Callee(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -581,7 +595,8 @@ class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="functio
     language: str = ""
     body: str = ""
     form: str = ""
-    """RETURN or ATOMIC for a body of the standard: it looks for names along `search_path`, and depends on `uses`."""
+    """RETURN or ATOMIC for a SQL-standard body, which is `sql_body`."""
+    sql_body: Definition | None = None
     search_path: tuple[str, ...] = ()
     uses: tuple[int, ...] = ()
     volatility: str = "v"
@@ -617,8 +632,10 @@ Descriptor = (
     TableDesc | SequenceDesc | ViewDesc | DatabaseDesc | SchemaDesc | RoleDesc | TypeDesc | FunctionDesc
 )
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder: msgspec.msgpack.Decoder[Descriptor] = msgspec.msgpack.Decoder(Descriptor)
+_encoder = msgspec.msgpack.Encoder(enc_hook=encode_definition)
+_decoder: msgspec.msgpack.Decoder[Descriptor] = msgspec.msgpack.Decoder(
+    Descriptor, dec_hook=decode_definition
+)
 
 
 def encode_descriptor(descriptor: Descriptor) -> bytes:

@@ -10,7 +10,7 @@ A lease tracks its user's catalog read set, so that DDL affects only transaction
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
 from txndb.errors import RetryError
@@ -113,12 +113,17 @@ class CatalogLeases(Protocol):
         D2). Raise `RetryError` if anything in the lease's read set has changed."""
 
 
+CatalogLoader = Callable[[ReadView, int, Catalog | None], Awaitable[Catalog]]
+"""It reads a version of the catalog as `store.load_catalog` does."""
+
+
 class DirectLeases:
     """An implementation without leases: every transaction reads the version row. Catalogs are cached by version."""
 
     KEPT = 4
 
-    def __init__(self) -> None:
+    def __init__(self, load: CatalogLoader = load_catalog) -> None:
+        self._load = load
         self._by_version: dict[int, Catalog] = {}
 
     def cached(self, age: Age | None) -> CatalogLease | None:
@@ -130,7 +135,7 @@ class DirectLeases:
         version = await read_version(view)
         catalog = self._by_version.get(version)
         if catalog is None:
-            catalog = await load_catalog(view, version, next(reversed(self._by_version.values()), None))
+            catalog = await self._load(view, version, next(reversed(self._by_version.values()), None))
             self._by_version[version] = catalog
             while len(self._by_version) > self.KEPT:
                 del self._by_version[min(self._by_version)]

@@ -24,7 +24,6 @@ from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import DELETE, INSERT, SELECT, TRUNCATE, UPDATE
 from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc, ViewDesc
 from txndb.sql.catalog.inheritance import family_of
-from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
@@ -79,8 +78,8 @@ def _permitted_tables(
     if isinstance(found, TableDesc):
         yield from [found] if only else family_of(st.catalog, found)
         return
-    for used in Namespace(st.catalog, found.database_id, found.search_path).objects_in(found.query):
-        if isinstance(used, TableDesc | ViewDesc) and used.id in found.uses:
+    for used in map(st.catalog.by_id, dict.fromkeys(one.object_id for one in found.query.references)):
+        if isinstance(used, TableDesc | ViewDesc):
             yield from _permitted_tables(st, st.demands.inside(found), used, mode)
 
 

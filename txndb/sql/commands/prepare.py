@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.binder.coerce import resolve_type_name
-from txndb.sql.binder.deparse import deparse
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.parse import ast
+from txndb.sql.parse.deparse import deparse
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
@@ -39,7 +39,7 @@ async def prepare(
         given = tuple(resolve_type_name(statement, t) for t in node.types)
         constrained = []
         for number, (name, type_) in enumerate(zip(node.types, given, strict=True), 1):
-            domain = find_domain(statement, name.parts, name.pos)
+            domain = find_domain(statement, name)
             if domain is not None or type_.oid >= ROW_TYPES:
                 constrained.append((number, type_owner(type_.oid) if domain is None else domain.id, name))
     inner = _with_parameters(Source(f"PREPARED {source.text}", node=node.statement), given)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.spans import key_text, span_of
 from txndb.sql.parse import ast
@@ -110,7 +111,7 @@ def object_rows(catalog: Catalog, info: SessionInfo, node: ast.ShowObjects) -> l
                 c.name,
                 str(type_by_oid(c.type_oid).with_typmod(c.typmod)),
                 "NO" if c.not_null else "YES",
-                c.default,
+                c.default and definition_sql(CatalogContext(catalog, info), c.default),
             )
             for c in table.columns
             if not c.hidden

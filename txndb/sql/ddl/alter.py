@@ -6,23 +6,22 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error, words_of
-from txndb.sql.binder.deparse import deparse
-from txndb.sql.binder.dml import default_of
-from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc
+from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, holds_index_expression
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl import columns, constraints
 from txndb.sql.ddl.columns import column_of, refuse_nulls, with_column, with_free
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import add_sequence, check_name_free
-from txndb.sql.ddl.defaults import must_name_relations
+from txndb.sql.ddl.definitions import define_default, unlocated
+from txndb.sql.ddl.indexes import expression_name
 from txndb.sql.ddl.lookup import maybe_table, schema_id_of
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
 from txndb.sql.ddl.recursion.actions import AlterRecursion
 from txndb.sql.ddl.recursion.indexes import attach_index
-from txndb.sql.ddl.stored import kept_default, with_renamed_column
-from txndb.sql.ddl.triggers import enable_trigger, without_triggers_of
+from txndb.sql.ddl.triggers import enable_trigger
 from txndb.sql.parse import ast
 from txndb.sql.parse.acltree import RowSecurity
 from txndb.sql.parse.routinetree import EnableTrigger
@@ -68,8 +67,6 @@ async def _perform(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> 
         raise FeatureNotSupportedError(
             f"ALTER TABLE: {words_of(action)} is not supported yet", position=action.pos
         )
-    if isinstance(action, ast.DropColumn | ast.SetType):
-        table = without_triggers_of(c, table, action)
     changed = await handler(c, table, action)
     if changed is not table:
         c.apply([changed])
@@ -142,10 +139,9 @@ async def _set_default(c: DdlContext, table: TableDesc, action: ast.SetDefault) 
         hint = "Use ALTER TABLE ... ALTER COLUMN ... DROP EXPRESSION instead." if action.expr is None else ""
         message = f'column "{column.name}" of relation "{table.name}" is a generated column'
         raise sql_error("42601", message, hint=hint)
-    default = deparse(action.expr) if action.expr is not None else None
-    column = kept_default(c, msgspec.structs.replace(column, default=default))
-    must_name_relations(c, default_of(c.statement(), column))
-    return with_column(table, column)
+    with unlocated():
+        default = action.expr and define_default(c.statement(), column, action.expr)
+    return with_column(table, msgspec.structs.replace(column, default=default))
 
 
 async def _set_not_null(c: DdlContext, table: TableDesc, action: ast.SetNotNull) -> TableDesc:
@@ -169,8 +165,14 @@ async def _rename_column(c: DdlContext, table: TableDesc, action: ast.RenameColu
     table = with_free(table, action.new)
     if table.column(action.new) is not None:
         raise sql_error("42701", f'column "{action.new}" of relation "{table.name}" already exists')
-    table = with_renamed_column(table, action.old, action.new)
-    return with_column(table, msgspec.structs.replace(column_of(table, action.old), name=action.new))
+    table = with_column(table, replace(column_of(table, action.old), name=action.new))
+    key = tuple(
+        replace(part, column=action.new) if part.column == action.old else part
+        for part in table.partition_key
+    )
+    for column in filter(holds_index_expression, table.columns):
+        table = with_column(table, replace(column, name=expression_name(c, table, column.generated)))
+    return replace(table, partition_key=key)
 
 
 async def _row_security(c: DdlContext, table: TableDesc, action: RowSecurity) -> TableDesc:

@@ -7,15 +7,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.deparse import deparse
 from txndb.sql.binder.targets import simple_source
 from txndb.sql.binder.views import query_of_view
 from txndb.sql.catalog.descriptors import ViewDesc
 from txndb.sql.ddl.alter import alter_table
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.lookup import schema_id_of
 from txndb.sql.ddl.schemas import find_object, rename
-from txndb.sql.ddl.stored import kept_default
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterView, SetViewOptions
 
@@ -35,7 +34,7 @@ def check_view_options(c: DdlContext, view: ViewDesc) -> None:
     for name, value in view.options:
         if value not in _OPTIONS.get(name, ()):
             raise sql_error("22023", f'invalid parameter "{name}" = {value}')
-    if "check_option" in options and simple_source(c.statement(), query_of_view(view.query)) is None:
+    if "check_option" in options and simple_source(c.statement(), query_of_view(c.statement(), view)) is None:
         raise FeatureNotSupportedError("WITH CHECK OPTION is supported only on automatically updatable views")
 
 
@@ -57,7 +56,9 @@ def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc
             view = replace(view, options=kept if action.reset else kept + action.options)
             check_view_options(c, view)
         case ast.SetDefault(column=name, expr=expr) if name in columns:
-            columns[name] = kept_default(c, replace(columns[name], default=deparse(expr) if expr else None))
+            with unlocated():
+                default = expr and define_default(c.statement(), columns[name], expr)
+            columns[name] = replace(columns[name], default=default)
         case ast.RenameColumn(old=name) if name in columns:
             if action.new in columns:
                 raise sql_error("42701", f'column "{action.new}" of relation "{view.name}" already exists')

@@ -20,14 +20,16 @@ from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import LimitError, RetryError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
-from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
-from txndb.sql.catalog.store import garbage_key
+from txndb.sql.binder.dml import default_of
+from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_name
+from txndb.sql.catalog.store import allocate_ids, garbage_key
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.executor.codegen import Codegen
+from txndb.sql.executor.codegen import Batch, Codegen
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.writer import size_check
+from txndb.sql.types.core import INT8
 from txndb.txn.api import KV, Txn
 from txndb.txn.recovery import gather
 from txndb.txn.run import run
@@ -319,3 +321,32 @@ def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> N
             name = table.column_at(position).name
             message = f'column "{name}" of relation "{table.name}" contains null values'
             raise sql_error("23502", message, schema="public", table=table.name, column=name)
+
+
+async def without_primary_key(c: DdlContext, table: TableDesc) -> TableDesc:
+    """The table with its rows rewritten under hidden row ids."""
+    place = table.next_position
+    rowid = ColumnDesc(place, rowid_name(col.name for col in table.columns), INT8.oid, -1, True, hidden=True)
+    first = await allocate_ids(c.kv, 1 + len(table.indexes))
+    changed = msgspec.structs.replace(
+        table,
+        columns=(*table.columns, rowid),
+        next_position=place + 1,
+        primary=IndexDesc(first, f"{table.name}_rowid", (place,), (False,), True),
+        has_primary_key=False,
+        indexes=tuple(
+            msgspec.structs.replace(index, id=first + i) for i, index in enumerate(table.indexes, 1)
+        ),
+    )
+    gen = Codegen({}, 0)
+    number = gen.value(default_of(c.statement(), rowid))
+    numbered: Batch = gen.function("rows, p, ctx", f"[(*r, {number}) for r in rows]")
+
+    async def with_number(rows: list[Row]) -> list[Row]:
+        made: list[Row] = await c.x.call(numbered, rows)
+        return made
+
+    await rewrite_table(c, table, changed, with_number)
+    for index in (table.primary, *table.indexes):
+        c.discard(table, index)
+    return changed

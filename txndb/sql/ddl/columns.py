@@ -3,49 +3,56 @@
 from __future__ import annotations
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import TxndbError, sql_error
 from txndb.sql import types
 from txndb.sql.binder.coerce import coerce, type_display
-from txndb.sql.binder.deparse import deparse
-from txndb.sql.binder.dml import assign, default_of, parse_expression
+from txndb.sql.binder.dml import assign, default_of
+from txndb.sql.binder.restorer import restore
+from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.dependencies import Address, with_definitions
 from txndb.sql.catalog.descriptors import (
-    CheckDesc,
+    ALWAYS_NULL,
     ColumnDesc,
     ForeignKeyDesc,
-    IndexDesc,
     TableDesc,
     is_rowid,
     rowid_name,
 )
 from txndb.sql.catalog.rowtypes import stored_fields
-from txndb.sql.catalog.store import allocate_ids, sequence_key
+from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import each_row, rewrite_table
-from txndb.sql.ddl.constraints import add_constraint, again, violated, violation_of, without_primary_key
+from txndb.sql.ddl.constraints import add_constraint, again, violated, violation_of
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import (
     SERIAL,
     add_sequence,
     check_collation,
-    check_columns,
     identity_options,
     make_column,
     type_of_column,
 )
-from txndb.sql.ddl.defaults import must_name_relations
-from txndb.sql.ddl.drop import drop_defaults
-from txndb.sql.ddl.exclusions import test_exclusions
-from txndb.sql.ddl.foreign_keys import check_types, drop_referring, referring, test_rows, without
-from txndb.sql.ddl.indexes import classes_after, contains_nulls, filled, without_unused
-from txndb.sql.ddl.sequences import alter_owned
-from txndb.sql.ddl.stored import (
-    bind_checks,
+from txndb.sql.ddl.definitions import (
+    Draft,
     bind_generated,
-    bind_index_expression,
-    check_binder,
-    kept_default,
-    kept_generated,
+    define_default,
+    define_generated,
+    row_binder,
+    unlocated,
+    with_drafts_defined,
 )
+from txndb.sql.ddl.dependents import check_type_change, drop_objects
+from txndb.sql.ddl.exclusions import test_exclusions
+from txndb.sql.ddl.foreign_keys import check_types, referring, test_rows
+from txndb.sql.ddl.indexes import (
+    classes_after,
+    contains_nulls,
+    filled,
+    held_values,
+    with_values,
+)
+from txndb.sql.ddl.sequences import alter_owned
 from txndb.sql.executor.codegen import Batch, Codegen, row_tuple
 from txndb.sql.executor.table import Row, TableCodec, column_type
 from txndb.sql.parse import ast
@@ -106,7 +113,7 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
                     f'multiple default values specified for column "{column.name}" of table "{table.name}"',
                     position=0 if serial else constraint.pos,
                 )
-            column = msgspec.structs.replace(column, default=deparse(constraint.expr))
+            column = msgspec.structs.replace(column, default=Draft(constraint.expr))
         elif isinstance(constraint, ast.PrimaryKey | ast.Unique | ast.ForeignKey):
             later.append(msgspec.structs.replace(constraint, columns=(definition.name,)))
         elif isinstance(constraint, ast.Check):
@@ -114,11 +121,13 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
     source = next((g.expr for g in definition.constraints if isinstance(g, ast.Generated) and g.expr), None)
     default: Expr | None
     if source is not None:
-        default, each = bind_generated(c, table, column, source), True
-        column = kept_generated(c, table, column)
+        default, each = bind_generated(c.statement(), table, column, source), True
+        column = replace(column, generated=define_generated(c.statement(), table, column, source))
     else:
+        if isinstance(column.default, Draft):
+            with unlocated():
+                column = replace(column, default=define_default(c.statement(), column, column.default.syntax))
         default = _own_default(c, column)
-        column = kept_default(c, column)
         each = default is not None and _is_for_each_row(column, default)
     if default is not None and not each:
         column = msgspec.structs.replace(column, missing=_missing(c, column, default))
@@ -145,7 +154,7 @@ def _own_default(c: DdlContext, column: ColumnDesc) -> Expr | None:
     if column.default is None and not column.domain_id:
         return None
     c.env.session.catalog = c.catalog
-    return must_name_relations(c, default_of(c.statement(), column))
+    return default_of(c.statement(), column)
 
 
 def _missing(c: DdlContext, column: ColumnDesc, default: Expr) -> str | None:
@@ -166,27 +175,6 @@ async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> N
     await each_row(c, codec, look)
 
 
-async def _drop_generated(c: DdlContext, table: TableDesc, column: ColumnDesc, *, cascade: bool) -> TableDesc:
-    """The table without the columns that are generated from one that goes: by CASCADE, else 2BP01."""
-    users = [
-        col.name
-        for col in table.columns
-        if not col.hidden and column.name in _named(col.generated, [column.name])
-    ]
-    if users and not cascade:
-        raise sql_error(
-            "2BP01",
-            f"cannot drop column {column.name} of table {table.name} because other objects depend on it",
-            detail=f"column {users[0]} of table {table.name} depends on column {column.name}",
-            hint="Use DROP ... CASCADE to drop the dependent objects too.",
-        )
-    for user in users:
-        c.cascaded.append(f"column {user} of table {table.name}")
-        table = await drop_column(c, table, ast.DropColumn(user, cascade=True))
-        c.apply([table])
-    return table
-
-
 async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -> TableDesc:
     """DROP COLUMN, with the indexes and constraints that use it."""
     column = table.column(action.name)
@@ -195,59 +183,8 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
             c.note(f'column "{action.name}" of relation "{table.name}" does not exist, skipping')
             return table
         raise sql_error("42703", f'column "{action.name}" of relation "{table.name}" does not exist')
-    table = await _drop_generated(c, table, column, cascade=action.cascade)
-    at, on = column.position, f"column {column.name} of table {table.name}"
-    drop_referring(
-        c,
-        [
-            (child, key)
-            for child, key in referring(c, table)
-            if at in key.referenced and not (child.id == table.id and at in key.columns)
-        ],
-        on,
-        on,
-        cascade=action.cascade,
-    )
-    table = again(c, table)
-    table = without(c, table, [key for key in table.foreign_keys if at in key.columns])
-    if table.has_primary_key and at in table.primary.columns:
-        table = await without_primary_key(c, table)
-    kept: list[IndexDesc] = []
-    held = [col.position for col in table.columns if column.name in _named(col.generated, [column.name])]
-    for index in table.indexes:
-        if {column.position, *held} & {*index.columns, *index.include, index.where}:
-            c.discard(table, index)
-        else:
-            kept.append(index)
-    names = [col.name for col in table.columns]
-    checks = tuple(k for k in table.checks if column.name not in check_uses(k, names))
-    changed = msgspec.structs.replace(
-        table,
-        columns=tuple(col for col in table.columns if col.position != column.position),
-        indexes=tuple(kept),
-        checks=checks,
-        statistics=tuple(one for one in table.statistics if not _named(one.expression, [column.name])),
-    )
-    changed = without_unused(changed)
-    if column.sequence_id:
-        before = c.catalog
-        c.txn.delete(sequence_key(column.sequence_id))
-        c.apply([changed], [column.sequence_id])
-        drop_defaults(c, before, f"column {column.name} of table {table.name}", action.cascade)
-    return changed
-
-
-def check_uses(check: CheckDesc, names: list[str]) -> list[str]:
-    """Which of these columns a CHECK names."""
-    return _named(check.expression, names)
-
-
-def _named(expression: str | None, names: list[str]) -> list[str]:
-    """Which of these columns an expression names."""
-    if expression is None:
-        return []
-    expr = parse_expression(expression)
-    return [name for name in names if check_columns(expr, [name])]
+    await drop_objects(c, [Address(table.id, "column", column.position)], cascade=action.cascade)
+    return again(c, table)
 
 
 # --- another type
@@ -273,11 +210,8 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
         raise sql_error(
             "42611", "cannot specify USING when altering type of generated column", position=action.pos
         )
-    using = [col for col in table.columns if old.name in _named(col.generated, [old.name])]
-    if not all(col.hidden for col in using):
-        detail = f'Column "{old.name}" is used by a generated column.'
-        message = "cannot alter type of a column used by a generated column"
-        raise sql_error("0A000", message, detail=detail)
+    check_type_change(c, table, old.position)
+    using = any(col.generated and old.position in col.generated.own_columns for col in table.columns)
     oid, typmod, _, domain_id = type_of_column(c, msgspec.structs.replace(action.type, pos=0))
     check_collation(action.collation, oid)
     if old.identity and old.sequence_id:
@@ -293,8 +227,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
     if rewrites:
         changed = await _rewrite(c, table, msgspec.structs.replace(new, missing=None), value)
     else:
-        changed = with_column(table, new)
-        bind_checks(c, changed)
+        changed = _retyped(c, table, new)
     c.apply([changed])
     await test_exclusions(c, changed, changed.indexes)
     for child, key in _foreign_keys_with(c, changed, old.position):
@@ -306,7 +239,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
 
 def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Expr:
     """The new value, over the table's columns."""
-    binder = check_binder(c, table, "transform expressions")
+    binder = row_binder(c.statement(), table, "transform expressions")
     source = action.using if action.using is not None else ast.ColumnRef((new.name,))
     bound = binder.bind(source)
     target = column_type(new)
@@ -342,16 +275,22 @@ def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc
         named = type_display(column_type(new))
         message = f'default for column "{new.name}" cannot be cast automatically to type {named}'
         raise sql_error("42804", message) from None
-    if old.default.startswith("'") and old.type_oid != new.type_oid:
-        text = f"{old.default}::{type_display(column_type(old))}"
-        return msgspec.structs.replace(new, default=text)
     return new
+
+
+def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
+    """Bind again what reads a column whose type changes. As in PostgreSQL, constants keep their types."""
+
+    def draft(_part: object, _field: str, one: Definition) -> Definition:
+        return Draft(restore(c.catalog, one, table)) if new.position in one.own_columns else one
+
+    return with_drafts_defined(c, with_definitions(with_column(table, new), draft))
 
 
 async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
     """The table with its rows and indexes written anew, the column with its new value."""
     first = await allocate_ids(c.kv, 1 + len(table.indexes))
-    renewed, held = _held_again(c, with_column(table, new), new.name)
+    renewed, held = _held_again(c, _retyped(c, table, new), new.position)
     primary, *indexes = (
         msgspec.structs.replace(index, id=first + i, classes=classes_after(index, table, renewed))
         for i, index in enumerate((table.primary, *table.indexes))
@@ -360,7 +299,7 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr
     gen = Codegen({col.position: col.position for col in table.columns}, 0)
     cells = [f"r[{p}]" if p != new.position else gen.value(value) for p in range(table.next_position)]
     convert: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
-    checks = [check for check in table.checks if new.name in check_uses(check, [new.name])]
+    checks = [check for check in changed.checks if new.position in check.expression.own_columns]
     tests = [(check, violation_of(c, changed, check)) for check in checks]
 
     async def change(rows: list[Row]) -> list[Row]:
@@ -380,26 +319,19 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr
     return changed
 
 
-def _held_again(c: DdlContext, table: TableDesc, name: str) -> tuple[TableDesc, Batch | None]:
-    """The table with the hidden columns of indexes that use a column of another type, and what fills them."""
-    using = [col for col in table.columns if col.hidden and name in _named(col.generated, [name])]
-    if not using:
+def _held_again(c: DdlContext, table: TableDesc, position: int) -> tuple[TableDesc, Batch | None]:
+    """Give the index expressions that read a column their new types. Also return what computes their values."""
+    values = held_values(c, table, table.indexes)
+    if not any(position in (table.column_at(at).generated or ALWAYS_NULL).own_columns for at in values):
         return table, None
-    gen = Codegen({col.position: col.position for col in table.columns}, 0)
-    cells = [f"r[{p}]" for p in range(table.next_position)]
     changed = table
-    for column in using:
-        expr = parse_expression(column.generated or "")
-        value = bind_index_expression(c, table, expr, "index expressions")
-        cells[column.position] = gen.value(value)
-        renewed = msgspec.structs.replace(
-            column,
-            type_oid=value.type.oid,
-            typmod=value.type.typmod,
-            fields=stored_fields(c.catalog, value.type.oid),
+    for at, value in values.items():
+        fields = stored_fields(c.catalog, value.type.oid)
+        changed = with_column(
+            changed,
+            replace(table.column_at(at), type_oid=value.type.oid, typmod=value.type.typmod, fields=fields),
         )
-        changed = with_column(changed, renewed)
-    return changed, gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+    return changed, with_values(table, values)
 
 
 def _foreign_keys_with(
@@ -427,9 +359,8 @@ async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity)
             return table
         raise sql_error("55000", f"{named} is not an identity column")
     if action.identity == "":
-        c.txn.delete(sequence_key(column.sequence_id))
-        plain = msgspec.structs.replace(column, identity="", default=None, sequence_id=0)
-        c.apply([with_column(table, plain)], [column.sequence_id])
+        c.apply([with_column(table, replace(column, default=None))])
+        await drop_objects(c, [Address(column.sequence_id)], cascade=False)
         return again(c, table)
     if action.options is not None:
         await alter_owned(c, column.sequence_id, action.options)

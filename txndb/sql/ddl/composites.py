@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
+from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.names import find_stored_type
 from txndb.sql.catalog.rowtypes import stored_fields
@@ -12,8 +13,8 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.dependents import check_type_change, drop_objects
 from txndb.sql.ddl.lookup import must_be_here
-from txndb.sql.ddl.mentions import bound_mentions, kept_texts
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.routine_bodies import declared_type, located_in
 from txndb.sql.parse import ast
@@ -64,12 +65,18 @@ async def alter_composite(c: DdlContext, node: AlterComposite) -> str:
         raise sql_error("42809", f'"{node.name.name}" is not a composite type')
     c.authority.must_own(found)
     for action in node.actions:
+        named = action.name if isinstance(action, ast.DropColumn) else getattr(action, "column", None)
+        column = next((one for one in found.columns if one.name == named), None)
+        if column is not None and isinstance(action, ast.SetType):
+            check_type_change(c, found, column.position)
+        elif column is not None and isinstance(action, ast.DropColumn):
+            await drop_objects(c, [Address(found.id, "column", column.position)], cascade=action.cascade)
         found = (
             _with_attribute(c, found, action.column)
             if isinstance(action, ast.AddColumn)
             else _changed(c, found, action)
         )
-    c.apply([found])
+        c.apply([found])
     return "ALTER TYPE"
 
 
@@ -92,7 +99,7 @@ def _changed(c: DdlContext, found: TypeDesc, action: ast.AlterAction) -> TypeDes
 
 def keep_fields_in_step(c: DdlContext, before: Catalog) -> None:
     """After any DDL: `ColumnDesc.fields` are the attributes that their types have now."""
-    changed = [d for d in c.catalog.descriptors.values() if before.descriptors.get(d.id) is not d]
+    changed = [new for _, new in c.catalog.changes_since(before) if new is not None]
     for owner in changed:
         if isinstance(owner, TableDesc | TypeDesc):
             for column in owner.columns:
@@ -101,9 +108,6 @@ def keep_fields_in_step(c: DdlContext, before: Catalog) -> None:
     if any(getattr(d, "composite", False) or getattr(d, "is_column_type", False) for d in old):
         for table in c.catalog.tables(c.info.database_id):
             _refresh(c, table)
-        for domain in c.catalog.types(c.info.database_id):
-            if domain.base_oid >= ROW_TYPES:
-                _must_still_bind(c, domain)
 
 
 def _mark_used(c: DdlContext, column: ColumnDesc) -> None:
@@ -143,13 +147,3 @@ def _refresh(c: DdlContext, table: TableDesc) -> None:
             )
     table = replace(table, columns=columns)
     c.apply([table])
-    _must_still_bind(c, table)
-
-
-def _must_still_bind(c: DdlContext, owner: TableDesc | TypeDesc) -> None:
-    for kept in kept_texts(owner):
-        try:
-            bound_mentions(c, c.catalog, kept)
-        except SqlError as error:
-            message = f'cannot alter a type that the definition of "{owner.name}" depends on'
-            raise sql_error("2BP01", message, detail=error.message) from None

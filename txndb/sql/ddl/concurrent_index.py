@@ -41,7 +41,7 @@ class IndexBackfill:
         self._index = index
         self._codec = TableCodec(msgspec.structs.replace(table, indexes=(index,)))
         self._place_key = index_prefix(table.id, index.id)
-        held = held_values(c, table, index)
+        held = held_values(c, table, [index])
         self._complete = with_values(table, held) if held else None
         """Older rows lack the values of its expressions."""
 

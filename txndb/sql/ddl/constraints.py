@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.deparse import deparse
-from txndb.sql.binder.dml import default_of
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, IndexDesc, TableDesc, is_rowid, rowid_name
+from txndb.sql.binder.restorer import restore
+from txndb.sql.catalog.dependencies import Address
+from txndb.sql.catalog.descriptors import CheckDesc, IndexDesc, TableDesc, is_rowid
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import backfill_index, each_row, rewrite_table
 from txndb.sql.ddl.context import DdlContext
@@ -21,21 +21,13 @@ from txndb.sql.ddl.create import (
     key_index,
     refuse_forms,
 )
+from txndb.sql.ddl.definitions import define_check, row_binder, unlocated
+from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.exclusions import add_exclusion
-from txndb.sql.ddl.foreign_keys import (
-    DEFERRALS,
-    add_foreign_key,
-    drop_referring,
-    referring,
-    test_rows,
-    without,
-)
-from txndb.sql.ddl.indexes import without_unused
-from txndb.sql.ddl.stored import bind_checks, kept_check
+from txndb.sql.ddl.foreign_keys import DEFERRALS, add_foreign_key, test_rows
 from txndb.sql.executor.codegen import Batch, Codegen, Row
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
-from txndb.sql.types.core import INT8
 
 # --- ADD
 
@@ -170,11 +162,10 @@ async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableD
         _refuse_taken(table, node.name)
     names = [col.name for col in table.columns]
     name = node.name or check_name(table.name, check_columns(node.expr, names), constraint_names(table))
-    check = CheckDesc(name, node.text or deparse(node.expr), no_inherit=node.no_inherit)
-    violating = violation_of(c, table, check)
-    check = kept_check(c, table, check)
+    with unlocated():
+        check = CheckDesc(name, define_check(c.statement(), table, node.expr), no_inherit=node.no_inherit)
     if node.valid:
-        await _test_check(c, table, check, violating)
+        await _test_check(c, table, check, violation_of(c, table, check))
     else:
         c.needs("constraints that are NOT VALID", node.pos)
         check = msgspec.structs.replace(check, valid=False)
@@ -183,7 +174,9 @@ async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableD
 
 def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
     """`(rows, p, ctx) -> rows` that violate a CHECK."""
-    (condition,) = bind_checks(c, msgspec.structs.replace(table, checks=(check,)))
+    condition = row_binder(c.statement(), table).bind_condition(
+        restore(c.catalog, check.expression, table), "CHECK"
+    )
     gen = Codegen({col.position: col.position for col in table.columns}, 0)
     made: Batch = gen.function("rows, p, ctx", f"[r for r in rows if {gen.falsity(condition)}]")
     return made
@@ -293,63 +286,21 @@ def again(c: DdlContext, table: TableDesc) -> TableDesc:
     return found
 
 
-def _drop_keys_to(c: DdlContext, table: TableDesc, index: IndexDesc, *, cascade: bool) -> TableDesc:
-    """The foreign keys that need an index, which a constraint goes with."""
-    needing = [
-        (child, key) for child, key in referring(c, table) if table.referenced_index(key.referenced) == index
-    ]
-    what = f"constraint {index.name} on table {table.name}"
-    drop_referring(c, needing, what, f"index {index.name}", cascade=cascade)
-    return again(c, table)
-
-
 async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConstraint) -> TableDesc:
     """DROP CONSTRAINT."""
-    for key in table.foreign_keys:
-        if key.name == action.name:
-            return without(c, table, [key])
-    for index in table.indexes:
-        if index.name == action.name and index.constraint:
-            table = _drop_keys_to(c, table, index, cascade=action.cascade)
-            c.discard(table, index)
-            return without_unused(
-                msgspec.structs.replace(table, indexes=tuple(i for i in table.indexes if i.id != index.id))
-            )
-    if any(k.name == action.name for k in table.checks):
-        return msgspec.structs.replace(table, checks=tuple(k for k in table.checks if k.name != action.name))
-    if table.has_primary_key and table.primary.name == action.name:
-        table = _drop_keys_to(c, table, table.primary, cascade=action.cascade)
-        return await without_primary_key(c, table)
+    found = [
+        Address(table.id, "foreign key", key.id) for key in table.foreign_keys if key.name == action.name
+    ]
+    found += [
+        Address(table.id, "index", i.id)
+        for i in table.named_indexes
+        if i.name == action.name and i.constraint
+    ]
+    found += [Address(table.id, "check", check.name) for check in table.checks if check.name == action.name]
+    if found:
+        await drop_objects(c, found[:1], cascade=action.cascade)
+        return again(c, table)
     if action.if_exists:
         c.note(f'constraint "{action.name}" of relation "{table.name}" does not exist, skipping')
         return table
     raise sql_error("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')
-
-
-async def without_primary_key(c: DdlContext, table: TableDesc) -> TableDesc:
-    """The table with its rows rewritten under hidden row ids."""
-    place = table.next_position
-    rowid = ColumnDesc(place, rowid_name(col.name for col in table.columns), INT8.oid, -1, True, hidden=True)
-    first = await allocate_ids(c.kv, 1 + len(table.indexes))
-    changed = msgspec.structs.replace(
-        table,
-        columns=(*table.columns, rowid),
-        next_position=place + 1,
-        primary=IndexDesc(first, f"{table.name}_rowid", (place,), (False,), True),
-        has_primary_key=False,
-        indexes=tuple(
-            msgspec.structs.replace(index, id=first + i) for i, index in enumerate(table.indexes, 1)
-        ),
-    )
-    gen = Codegen({}, 0)
-    number = gen.value(default_of(c.statement(), rowid))
-    numbered: Batch = gen.function("rows, p, ctx", f"[(*r, {number}) for r in rows]")
-
-    async def with_number(rows: list[Row]) -> list[Row]:
-        made: list[Row] = await c.x.call(numbered, rows)
-        return made
-
-    await rewrite_table(c, table, changed, with_number)
-    for index in (table.primary, *table.indexes):
-        c.discard(table, index)
-    return changed

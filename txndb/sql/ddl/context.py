@@ -106,17 +106,6 @@ class DdlContext:
         if self.x.deferred.concerns(table.id):
             raise sql_error("55006", f'cannot {what} "{table.name}" because it has pending trigger events')
 
-    def cascade(self, dropped: str, dependents: Sequence[str], allowed: bool) -> None:
-        """These go with something by CASCADE; 2BP01 without."""
-        if dependents and not allowed:
-            raise sql_error(
-                "2BP01",
-                f"cannot drop {dropped} because other objects depend on it",
-                detail="\n".join(f"{dependent} depends on {dropped}" for dependent in dependents),
-                hint="Use DROP ... CASCADE to drop the dependent objects too.",
-            )
-        self.cascaded += dependents
-
     def statement(self, catalog: Catalog | None = None) -> BindContext:
         """For binding expressions."""
         made = BindContext(catalog or self.catalog, self.info, self.virtual, list(self.param_types), self.env)

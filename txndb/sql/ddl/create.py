@@ -6,14 +6,13 @@ from collections.abc import Callable
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.coerce import resolve_type_name
-from txndb.sql.binder.deparse import deparse
-from txndb.sql.binder.dml import assign, default_of, next_value_text, no_rows
+from txndb.sql.binder.dml import next_value
 from txndb.sql.binder.domains import find_domain
-from txndb.sql.binder.expressions import COLLATIONS, ExprBinder, start_of
-from txndb.sql.binder.scope import Scope
+from txndb.sql.binder.expressions import COLLATIONS
 from txndb.sql.catalog.acl.lists import SELECT
 from txndb.sql.catalog.descriptors import (
     ROWID,
@@ -29,7 +28,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.defaults import must_name_relations
+from txndb.sql.ddl.definitions import Draft, draft_of, with_drafts_defined
 from txndb.sql.ddl.foreign_keys import DEFERRALS, SYSTEM_COLUMNS, add_foreign_key
 from txndb.sql.ddl.lookup import find_table, must_be_here, schema_id_of
 from txndb.sql.ddl.partitioning.attach import join_parents, named_parents
@@ -37,9 +36,9 @@ from txndb.sql.ddl.partitioning.keys import partitioned
 from txndb.sql.ddl.partitioning.merge_attributes import merged_columns
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.sequences import with_options
-from txndb.sql.ddl.stored import bind_generated, check_binder, kept
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.parse import ast
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.builtin import DEFINITIONS
 from txndb.sql.types.core import INT8, MULTIRANGES, RANGE_ELEMENTS, USER_TYPES, SqlType, type_by_oid
 
@@ -172,12 +171,9 @@ async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
             raise sql_error("42710", f'constraint "{check.name}" for relation "{name}" already exists')
     made = _finish(table, next(ids))
     c.apply([made, *table.sequences])
-    _validate(c, node, made)
-    made = kept(c, made)
+    made = with_drafts_defined(c, made)
     if node.partition_by is not None:
         made = partitioned(c, made, node.partition_by)
-    for stored in made.columns:
-        must_name_relations(c, default_of(c.statement(), stored))
     for key in table.foreign_keys:
         key_name = constraint_name(made, key.name, [name, *key.columns], "fkey")
         made = await add_foreign_key(c, made, key, key_name, next(ids), empty=True)
@@ -211,7 +207,7 @@ def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
 
 def type_of_column(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool, int]:
     """(type oid, typmod, whether SERIAL, id of the domain) of what a column definition says."""
-    domain = find_domain(c.statement(), node.parts)
+    domain = find_domain(c.statement(), node)
     return (*storable_type(c, node), domain.id if domain is not None else 0)
 
 
@@ -242,7 +238,7 @@ def make_column(
     not_null = serial
     said: bool | None = None
     identity = ""
-    generated: str | None = None
+    generated: Draft | None = None
     for constraint in definition.constraints:
         if isinstance(constraint, ast.NotNull):
             if (said is not None and said is constraint.negated) or (serial and constraint.negated):
@@ -257,7 +253,7 @@ def make_column(
         elif isinstance(constraint, ast.Generated):
             if constraint.expr is not None:
                 c.needs("generated columns", constraint.pos)
-                generated = deparse(constraint.expr)
+                generated = Draft(constraint.expr)
                 continue
             _check_identity(definition, table_name, constraint, oid, serial=serial, again=bool(identity))
             serial = not_null = True
@@ -343,7 +339,7 @@ def add_sequence(
     if options is not None:
         sequence = with_options(c, sequence, options, new=True)
     return msgspec.structs.replace(
-        column, default=next_value_text(name), sequence_id=sequence_id, not_null=True
+        column, default=next_value(sequence_id), sequence_id=sequence_id, not_null=True
     ), sequence
 
 
@@ -371,7 +367,7 @@ def _add_column(table: _Table, definition: ast.ColumnDef, ids: Any) -> None:
                     f'multiple default values specified for column "{column.name}" of table "{table.name}"',
                     position=0 if serial else constraint.pos,
                 )
-            column = msgspec.structs.replace(column, default=deparse(constraint.expr))
+            column = msgspec.structs.replace(column, default=Draft(constraint.expr))
     table.columns.append(column)
 
 
@@ -412,7 +408,9 @@ def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: An
             fields=stored_fields(table.c.catalog, found.type_oid),
         )
         if found.generated is not None and "GENERATED" in like.including:
-            column = msgspec.structs.replace(column, generated=found.generated)
+            column = msgspec.structs.replace(
+                column, generated=draft_of(table.c.catalog, found.generated, source)
+            )
         elif found.identity and "IDENTITY" in like.including:
             column = msgspec.structs.replace(column, identity=found.identity)
             column, sequence = add_sequence(
@@ -420,7 +418,7 @@ def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: An
             )
             table.sequences.append(sequence)
         elif found.default is not None and not found.identity and "DEFAULTS" in like.including:
-            column = msgspec.structs.replace(column, default=found.default)
+            column = msgspec.structs.replace(column, default=draft_of(table.c.catalog, found.default, source))
         if "COMMENTS" in like.including:
             column = msgspec.structs.replace(column, comment=found.comment)
         table.columns.append(column)
@@ -429,7 +427,9 @@ def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: An
 def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
     """The CHECKs and indexes of LIKE, as far as its options include them."""
     if "CONSTRAINTS" in like.including:
-        table.checks += source.checks
+        table.checks += [
+            replace(k, expression=draft_of(table.c.catalog, k.expression, source)) for k in source.checks
+        ]
     if "INDEXES" not in like.including:
         return
     for index in (source.primary, *source.indexes) if source.has_primary_key else source.indexes:
@@ -438,7 +438,8 @@ def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids
         for position in (*index.columns, index.where):
             held = source.column_at(position) if position >= 0 else None
             if held is not None and held.hidden and all(c.name != held.name for c in table.columns):
-                table.columns.append(msgspec.structs.replace(held, position=len(table.columns)))
+                draft = draft_of(table.c.catalog, held.generated, source)
+                table.columns.append(replace(held, position=len(table.columns), generated=draft))
         suffix = "pkey" if primary else "key" if index.constraint else "idx"
         parts = [table.name] if primary else [table.name, *names]
         made = msgspec.structs.replace(
@@ -539,25 +540,12 @@ def _check(table: _Table, node: ast.Check, columns: list[str]) -> None:
         name = check_name(table.name, columns, taken)
     elif name in taken:
         raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
-    table.checks.append(CheckDesc(name, node.text or deparse(node.expr), no_inherit=node.no_inherit))
+    table.checks.append(CheckDesc(name, Draft(node.expr), no_inherit=node.no_inherit))
 
 
 def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:
     """The column a generated name is made of: the only one the expression uses, else none."""
-    found: list[str] = []
-
-    def visit(node: Any) -> None:
-        if isinstance(node, ast.ColumnRef):
-            if node.parts[-1] in names and node.parts[-1] not in found:
-                found.append(node.parts[-1])
-        elif isinstance(node, ast.Node):
-            for field in node.__struct_fields__:
-                visit(getattr(node, field))
-        elif isinstance(node, tuple):
-            for item in node:
-                visit(item)
-
-    visit(expr)
+    found = list({n.parts[-1] for n in nodes_in(expr) if isinstance(n, ast.ColumnRef)} & set(names))
     return found if len(found) == 1 else []
 
 
@@ -594,26 +582,6 @@ def _finish(table: _Table, fallback_id: int) -> TableDesc:
             tuple(table.checks),
         )
     )
-
-
-def _validate(c: DdlContext, node: ast.CreateTable, table: TableDesc) -> None:
-    """Bind every default and CHECK as it is written, so that their errors name their place in the statement; then as
-    it is stored."""
-    st = c.statement()
-    given = [constraint for definition in node.columns for constraint in definition.constraints]
-    for definition in node.columns:
-        column = table.column(definition.name)
-        assert column is not None
-        for constraint in definition.constraints:
-            if isinstance(constraint, ast.DefaultValue):
-                binder = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions")
-                assign(st, binder.bind(constraint.expr), column, start_of(constraint.expr))
-            elif isinstance(constraint, ast.Generated) and constraint.expr is not None:
-                bind_generated(c, table, column, constraint.expr)
-    binder = check_binder(c, table)
-    for constraint in (*given, *node.constraints):
-        if isinstance(constraint, ast.Check):
-            binder.bind_condition(constraint.expr, "CHECK")
 
 
 # --- CREATE DATABASE

@@ -1,164 +1,195 @@
-"""What depends on functions, types, relations and columns that were dropped: it goes too by CASCADE, else 2BP01."""
+"""Drops objects together with their dependents, by following the dependency graph (`catalog.dependencies`)."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from functools import partial
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TypeDesc, ViewDesc
-from txndb.sql.catalog.readset import relations_of
+from txndb.errors import sql_error
+from txndb.sql.catalog.dependencies import Address, Edge, edges_of
+from txndb.sql.catalog.descriptors import (
+    CheckDesc,
+    ColumnDesc,
+    Descriptor,
+    FunctionDesc,
+    IndexDesc,
+    SchemaDesc,
+    SequenceDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.catalog.signatures import qualified, signature_of
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.ddl.columns import drop_column
+from txndb.sql.catalog.store import sequence_key
+from txndb.sql.ddl.backfill import without_primary_key
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.drop import drop
-from txndb.sql.ddl.mentions import KeptText, mentions_in, texts_with
-from txndb.sql.ddl.partitioning.keys import key_columns
-from txndb.sql.ddl.triggers import without_triggers_of
-from txndb.sql.parse import ast
-from txndb.sql.types.core import USER_TYPES, type_owner
+from txndb.sql.ddl.foreign_keys import referring, without
+from txndb.sql.ddl.indexes import without_unused
 
-Remove = Callable[[], Awaitable[object]]
-_Named = TableDesc | ViewDesc | TypeDesc | FunctionDesc
+_LISTS: Final = {
+    "foreign key": ("foreign_keys", "constraint {} on {}"),
+    "check": ("checks", "constraint {} on {}"),
+    "trigger": ("triggers", "trigger {} on {}"),
+    "policy": ("policies", "policy {} on {}"),
+    "statistics": ("statistics", "statistics object {}"),
+    "index": ("named_indexes", "index {}"),
+    "default": ("columns", "default value for column {} of {}"),
+    "column": ("columns", "column {} of {}"),
+}
+"""For each kind of part: the field of its object that lists it, and how messages describe it."""
 
 
-def _title(catalog: Catalog, found: _Named) -> str:
-    if isinstance(found, FunctionDesc):
-        return f"function {signature_of(catalog, found)}"
-    kind = (
-        "type"
-        if isinstance(found, TypeDesc)
-        else "view"
-        if isinstance(found, ViewDesc)
-        else "materialized view"
-        if found.query
-        else "table"
+def _key_of(part: Any) -> object:
+    return (
+        part.position
+        if isinstance(part, ColumnDesc)
+        else part.name
+        if isinstance(part, CheckDesc)
+        else part.id
     )
-    return f"{kind} {qualified(catalog, found)}"
 
 
-async def drop_dependents(c: DdlContext, before: Catalog, *, cascade: bool) -> None:
-    """Of all that has gone since `before`, and of what goes with it."""
-    old = before.tracking(None)
-    while True:
-        gone = {
-            d.id: d
-            for d in old.descriptors.values()
-            if d.id not in c.catalog.descriptors and isinstance(d, _Named)
-        }
-        if any(
-            isinstance(d, TypeDesc | FunctionDesc) or getattr(d, "is_column_type", False)
-            for d in gone.values()
-        ):
-            c.catalog.note((relations_of(c.info.database_id),))  # no new dependent may commit meanwhile (D9)
-        found = dict(_dependents(c, old, gone)) if gone else {}
-        if not found:
-            return
-        c.cascade(", ".join(_title(old, d) for d in gone.values()), list(found), cascade)
-        for remove in found.values():
-            await remove()
+def _part_at(catalog: Catalog, address: Address) -> Any:
+    parts = getattr(catalog.descriptors[address.object_id], _LISTS[address.part][0])
+    return next(part for part in parts if _key_of(part) == address.key)
 
 
-async def drop_users_of_columns(c: DdlContext, before: Catalog, *, cascade: bool) -> None:
-    """Unquoted function bodies and materialised views that mean nothing without a column that has gone."""
-    for was in before.descriptors.values():
-        now = c.catalog.descriptors.get(was.id)
-        if now is was or not (isinstance(was, TableDesc) and isinstance(now, TableDesc)):
-            continue
-        left = {column.position for column in now.columns}
-        gone = [column.name for column in was.columns if not column.hidden and column.position not in left]
-        for kept in texts_with(c, c.catalog, gone) if gone else ():
-            if kept.is_statement and not isinstance(kept.owner, ViewDesc):
-                if mentions_in(c, before, kept) and not mentions_in(c, c.catalog, kept):
-                    dropped = f"column {', '.join(gone)} of {_title(before, was)}"
-                    c.cascade(dropped, [_title(before, kept.owner)], cascade)
-                    await _drop_whole(c, kept.owner)
+def describe(c: DdlContext, address: Address) -> str:
+    """Return an object or a part as messages name it."""
+    found = c.catalog.descriptors[address.object_id]
+    if isinstance(found, FunctionDesc):
+        whole = f"function {signature_of(c.catalog, found)}"
+    elif isinstance(found, TableDesc | ViewDesc | SequenceDesc | TypeDesc):
+        kind = type(found).__struct_config__.tag
+        kind = "materialized view" if isinstance(found, TableDesc) and found.query else kind
+        whole = f"{kind} {qualified(c.catalog, found, c.info.search_path)}"
+    else:
+        whole = f"schema {found.name}"
+    if address.part not in _LISTS:
+        return whole
+    part = _part_at(c.catalog, address)
+    is_constraint = isinstance(part, IndexDesc) and part.constraint
+    return _LISTS["check" if is_constraint else address.part][1].format(part.name, whole)
 
 
-def _dependents(c: DdlContext, old: Catalog, gone: Mapping[int, _Named]) -> Iterator[tuple[str, Remove]]:
-    def is_gone(oid: int, domain_id: int) -> bool:
-        return domain_id in gone or (oid >= USER_TYPES and type_owner(oid) in gone)
+def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
+    """Yield the edges that lead to a part, or to an object and any of its parts."""
+    found = c.catalog.descriptors[address.object_id]
+    if isinstance(found, SchemaDesc):
+        yield from (
+            Edge(Address(one.id), address) for one in c.catalog.in_schema(c.info.database_id, found.id)
+        )
+    if address.part not in ("", "column", "index") or isinstance(found, SchemaDesc):
+        return
+    for edge in (edge for one in (found, *c.catalog.dependents(found.id)) for edge in edges_of(one)):
+        target = edge.target
+        if target.object_id == found.id and target.part == "key" and isinstance(found, TableDesc):
+            index = found.primary if target.key is None else found.referenced_index(target.key)
+            target = Address(found.id, "index", index and index.id)
+        if target == address or (not address.part and target.object_id == found.id):
+            yield edge
+    if (
+        isinstance(found, TableDesc) and not address.part
+    ):  # a key to a partitioned table needs all its partitions
+        for above in ancestors_of(c.catalog, found):
+            yield from (Edge(Address(t.id, "foreign key", key.id), address) for t, key in referring(c, above))
 
-    for kept in texts_with(c, c.catalog, [d.name for d in gone.values()]):
-        if any(found in gone for found, _ in mentions_in(c, old, kept)):
-            yield from _holder(c, old, kept)
-    for owner in c.catalog.descriptors.values():
-        if not isinstance(owner, _Named):
-            continue
-        parts = (*owner.arguments, owner.result) if isinstance(owner, FunctionDesc) else owner.columns
-        typed = [
-            part
-            for part in parts
-            if is_gone(part.type_oid, part.domain_id) and not getattr(part, "hidden", False)
-        ]
-        whole = isinstance(owner, FunctionDesc) or bool(getattr(owner, "query", ""))
-        whole |= isinstance(owner, TableDesc) and any(part.name in key_columns(owner) for part in typed)
-        if (
-            isinstance(owner, FunctionDesc)
-            and owner.aggregate
-            and (gone.keys() & owner.uses or is_gone(owner.aggregate.state_oid, 0))
-        ):
-            yield _title(old, owner), partial(_drop_whole, c, owner)
-        if (typed and whole) or (isinstance(owner, TypeDesc) and is_gone(owner.base_oid, owner.domain_id)):
-            yield _title(old, owner), partial(_drop_whole, c, owner)
-            continue
-        for column in typed:
-            yield (
-                f"column {column.name} of {_title(old, owner)}",
-                partial(_drop_part, c, owner, "columns", column.name),
+
+async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: bool) -> None:
+    """Drop objects or parts with all that depends on them. Without `cascade`, raise 2BP01 for a normal dependent."""
+    causes: dict[Address, Address | None] = dict.fromkeys(addresses)
+    """What each dependent was reached from; None if it is dropped anyway."""
+    queue = list(causes)
+    for address in queue:
+        for source, _, automatic in edges_to(c, address):
+            source = Address(source.object_id) if source.part == "rule" else source
+            if source not in causes:
+                queue.append(source)
+            causes[source] = None if automatic else causes.get(source, address)
+    doomed = [address for address in queue if not (address.part and Address(address.object_id) in causes)]
+    reported = [
+        (describe(c, address), cause)
+        for address in doomed
+        if (cause := causes[address])
+        and not (address.part == "foreign key" and _part_at(c.catalog, address).parent_id)
+    ]
+    if reported and not cascade:
+        what = f"{describe(c, addresses[0])} because other objects depend on it"
+        raise sql_error(
+            "2BP01",
+            f"cannot drop {'desired object(s) because other objects depend on them' if addresses[1:] else what}",
+            detail="\n".join(f"{dependent} depends on {describe(c, cause)}" for dependent, cause in reported),
+            hint="Use DROP ... CASCADE to drop the dependent objects too.",
+        )
+    c.cascaded += [dependent for dependent, _ in reported]
+    for address in doomed:
+        if not address.part:
+            _remove_object(c, c.catalog.descriptors[address.object_id])
+    for address in sorted((one for one in doomed if one.part), key=lambda one: _turn(c, one)):
+        c.apply([await _without_part(c, c.catalog.descriptors[address.object_id], address)])
+
+
+def _turn(c: DdlContext, address: Address) -> tuple[int, bool]:
+    """Columns go last. Before them goes the primary key, whose removal gives the other indexes new ids."""
+    found = c.catalog.descriptors[address.object_id]
+    return list(_LISTS).index(address.part), isinstance(found, TableDesc) and address.key == found.primary.id
+
+
+def _remove_object(c: DdlContext, found: Descriptor) -> None:
+    if isinstance(found, TableDesc):
+        c.must_have_settled(found, "DROP TABLE")
+        without(c, found, [key for key in found.foreign_keys if key.table_id != found.id])
+        for index in (found.primary, *found.indexes):
+            c.discard(found, index)
+        for parent in map(c.catalog.by_id, found.parent_ids):
+            if isinstance(parent, TableDesc):
+                c.apply(
+                    [replace(parent, child_ids=tuple(one for one in parent.child_ids if one != found.id))]
+                )
+    elif isinstance(found, SequenceDesc):
+        c.txn.delete(sequence_key(found.id))
+        if isinstance(table := c.catalog.by_id(found.owner_table_id), TableDesc):
+            columns = (
+                replace(k, sequence_id=0, identity="") if k.sequence_id == found.id else k
+                for k in table.columns
             )
-        for trigger in getattr(owner, "triggers", ()):
-            if trigger.function_id in gone:
-                yield from _holder(c, old, KeptText(owner, "when", "triggers", trigger))
+            c.apply([replace(table, columns=tuple(columns))])
+    c.apply([], [found.id])
 
 
-def _holder(c: DdlContext, old: Catalog, kept: KeptText) -> Iterator[tuple[str, Remove]]:
-    """What cannot be without a text."""
-    owner, part, title = kept.owner, kept.part, _title(old, kept.owner)
-    if kept.parts in ("", "arguments", "partition_key"):
-        yield title, partial(_drop_whole, c, owner)
-    elif kept.field == "default":
-        yield f"default value for column {part.name} of {title}", partial(_drop_default, c, kept)
-    elif kept.parts == "columns" and part.hidden:
-        for index in owner.indexes:
-            if part.position in (*index.columns, index.where):
-                yield f"index {index.name}", partial(_drop_named, c, owner, "INDEX", index.name)
-    else:
-        kind = {
-            "columns": "column {} of",
-            "checks": "constraint {} on",
-            "triggers": "trigger {} on",
-            "policies": "policy {} on",
-            "statistics": "statistics object {} on",
-        }[kept.parts]
-        yield f"{kind.format(part.name)} {title}", partial(_drop_part, c, owner, kept.parts, part.name)
+async def _without_part(c: DdlContext, owner: Any, address: Address) -> Any:
+    part, field = _part_at(c.catalog, address), _LISTS[address.part][0]
+    match address.part:
+        case "foreign key":
+            return without(c, owner, [part])
+        case "index" if part is owner.primary:
+            return await without_primary_key(c, owner)
+        case "index":
+            c.discard(owner, part)
+            return without_unused(
+                replace(owner, indexes=tuple(one for one in owner.indexes if one is not part))
+            )
+        case "default":
+            return replace(
+                owner, columns=tuple(replace(k, default=None) if k is part else k for k in owner.columns)
+            )
+    return replace(owner, **{field: tuple(one for one in getattr(owner, field) if one is not part)})
 
 
-async def _drop_default(c: DdlContext, kept: KeptText) -> None:
-    if c.catalog.by_id(kept.owner.id) is not None:
-        kept.put(c, None)
-
-
-async def _drop_named(c: DdlContext, owner: TableDesc, kind: Any, name: str) -> None:
-    if c.catalog.name_taken(owner.database_id, owner.schema_id, name):
-        schema = c.catalog.descriptors[owner.schema_id]
-        await drop(c, ast.Drop(kind, (ast.Name((schema.name, name)),), cascade=True), follows=True)
-
-
-async def _drop_whole(c: DdlContext, owner: _Named) -> None:
-    if isinstance(owner, TableDesc):
-        await _drop_named(c, owner, "MATERIALIZED VIEW" if owner.query else "TABLE", owner.name)
-    else:
-        c.apply([], [owner.id])
-
-
-async def _drop_part(c: DdlContext, owner: _Named, parts: str, name: str) -> None:
-    now = c.catalog.by_id(owner.id)
-    if isinstance(now, TableDesc) and parts == "columns":
-        action = ast.DropColumn(name, if_exists=True, cascade=True)
-        c.apply([await drop_column(c, without_triggers_of(c, now, action), action)])
-    elif now is not None:
-        c.apply([replace(now, **{parts: tuple(part for part in getattr(now, parts) if part.name != name)})])
+def check_type_change(c: DdlContext, owner: TableDesc | TypeDesc, position: int) -> None:
+    """Raise 0A000 if a definition that cannot be bound again relies on the type of a column."""
+    column = Address(owner.id, "column", position)
+    users = {"rule": "by a view or rule", "column": "by a generated column"}
+    users |= {"trigger": "in a trigger definition", "policy": "in a policy definition"}
+    for source, _, automatic in edges_to(c, column):
+        if not automatic and source.part != "foreign key":
+            is_function = isinstance(c.catalog.descriptors[source.object_id], FunctionDesc)
+            user = (
+                "by a function or procedure" if is_function else users.get(source.part, "by another object")
+            )
+            detail = f'{describe(c, source)} depends on column "{_part_at(c.catalog, column).name}"'
+            raise sql_error("0A000", f"cannot alter type of a column used {user}", detail=detail)

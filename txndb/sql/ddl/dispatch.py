@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, sql_error
-from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.errors import sql_error
+from txndb.sql.catalog.descriptors import TableDesc, TypeDesc, ViewDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl import (
     create,
@@ -29,14 +29,10 @@ from txndb.sql.ddl.acl import grants, owned, policies
 from txndb.sql.ddl.aggregates import create_aggregate
 from txndb.sql.ddl.alter_views import alter_relation, alter_view
 from txndb.sql.ddl.composites import alter_composite, create_composite, keep_fields_in_step
-from txndb.sql.ddl.constants import follow_labels, follow_regclasses
 from txndb.sql.ddl.context import DdlContext, Outcome
-from txndb.sql.ddl.dependents import drop_dependents, drop_users_of_columns
 from txndb.sql.ddl.exclusions import create_table_with_exclusions
+from txndb.sql.ddl.legacy import store_changes
 from txndb.sql.ddl.lookup import must_own_named
-from txndb.sql.ddl.mentions import follow_renames, must_keep_meaning, with_schemas
-from txndb.sql.ddl.namesakes import keep_from_namesakes, must_keep_places
-from txndb.sql.ddl.naturaljoins import write_out_natural_joins
 from txndb.sql.ddl.recursion.clones import follow_parents
 from txndb.sql.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.ddl.statistics import change_statistics, create_statistics
@@ -114,87 +110,20 @@ _HANDLERS: dict[type, Handler] = {
 }
 
 
-_KEEP_EXPRESSIONS = (
-    ast.CreateTable,
-    ast.AlterTable,
-    ast.CreateIndex,
-    ast.CreateDomain,
-    AlterDomain,
-    AlterView,
-    CreateRoutine,
-    CreateTrigger,
-)
-
-
-def _follow_names(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
-    """Kept texts go on to mean what they meant."""
-    if isinstance(node, ast.AlterTable | ast.Rename | AlterView | AlterRoutine):
-        follow_renames(c, before)
-        follow_regclasses(c, before)
-    elif isinstance(node, ast.AlterEnum) and node.old is not None:
-        follow_labels(c, before)
-    for made in list(c.catalog.descriptors.values()):
-        if made is before.descriptors.get(made.id):
-            continue
-        if isinstance(made, FunctionDesc):
-            must_keep_meaning(c, before, made.name)
-        elif isinstance(made, TableDesc | ViewDesc | TypeDesc):
+async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
+    """Bring the objects that follow the changed ones up to date."""
+    for _, made in c.catalog.changes_since(before):
+        if isinstance(made, TableDesc | ViewDesc | TypeDesc):
             place = (made.database_id, made.name, made.schema_id)
             if (type_ := c.catalog.type(*place)) and c.catalog.relation(*place):
                 if type_.composite:
                     raise sql_error("42P07", f'relation "{made.name}" already exists')
                 raise sql_error("42710", f'type "{made.name}" already exists')
-    must_keep_places(c, before)
-    keep_from_namesakes(c, before)
-    write_out_natural_joins(
-        c, (d for d in c.catalog.descriptors.values() if d is not before.descriptors.get(d.id))
-    )
-
-
-def _what(node: ast.Statement) -> str:
-    match node:
-        case ast.Drop():
-            return f"drop {node.kind.lower()} {', '.join(map(str, node.names))}"
-        case ast.AlterTable(table=name) | ast.Rename(name=name):
-            return f"alter {node.kind.lower()} {name}"
-    return "change this object"
-
-
-async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
-    """What depends on what was changed follows it, or goes by CASCADE."""
-    actions = getattr(node, "actions", ())
-    cascade = getattr(node, "cascade", False) or any(getattr(action, "cascade", False) for action in actions)
-    _follow_names(c, before, node)
-    takes_away = isinstance(
-        node, ast.Drop | ast.AlterTable | ast.Rename | DropRoutine | AlterComposite | ChangeOwned
-    )
-    if takes_away:
-        await drop_users_of_columns(c, before, cascade=cascade)
-        await drop_dependents(c, before, cascade=cascade)
+    cascade = any(getattr(part, "cascade", False) for part in (node, *getattr(node, "actions", ())))
     keep_fields_in_step(c, before)
-    if takes_away:
-        left = c.catalog
-        _check_views(c, before, node, cascade)
-        if c.catalog is not left:
-            await drop_dependents(c, before, cascade=cascade)
-        policies.check_policies(c, before, cascade=cascade)
     owners.follow_owners(c, before)
     await follow_parents(c, before, node, cascade=cascade)
-
-
-def _check_views(c: DdlContext, before: Catalog, node: ast.Statement, cascade: bool) -> None:
-    """Views that read what was changed must still work, or go by CASCADE."""
-    actions = node.actions if isinstance(node, ast.AlterTable) else ()
-    try:
-        views.check_views(c, before, _what(node), cascade=cascade)
-    except SqlError as error:
-        for action in actions:
-            if error.code == "2BP01" and isinstance(action, ast.SetType):
-                detail = error.detail
-                raise sql_error(
-                    "0A000", "cannot alter type of a column used by a view or rule", detail=detail
-                ) from None
-        raise
+    store_changes(c, before)
 
 
 async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> None:
@@ -223,14 +152,9 @@ def _maintained(c: DdlContext, node: ast.Statement) -> object:
 
 async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     """Run one DDL statement."""
-    if isinstance(node, ast.AlterTable | ast.CreateView | AlterView | AlterComposite):
-        # These change columns, and earlier releases kept natural joins as they were written.
-        write_out_natural_joins(context, context.catalog.descriptors.values())
     before = context.catalog
     node = schemas.for_its_kind(context, node)
     privileges.must_be_allowed(context, node)
-    if isinstance(node, _KEEP_EXPRESSIONS):
-        node = with_schemas(context, node)
     table = _maintained(context, node)
     with context.maintaining(table) if isinstance(table, TableDesc) else nullcontext():
         tag = await _HANDLERS[type(node)](context, node)

@@ -9,26 +9,23 @@ import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
-from txndb.sql.binder.coerce import coerce
-from txndb.sql.binder.deparse import deparse
-from txndb.sql.binder.dml import assign, no_rows
-from txndb.sql.binder.domains import base_type, bind_check, find_domain
-from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.scope import Scope, target_schema_id
-from txndb.sql.catalog.descriptors import CheckDesc, TypeDesc
+from txndb.sql.binder.dml import assign
+from txndb.sql.binder.domains import find_domain
+from txndb.sql.binder.scope import target_schema_id
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TypeDesc
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import storable_type
+from txndb.sql.ddl.definitions import define_check, define_default
 from txndb.sql.ddl.lookup import must_be_here
-from txndb.sql.ddl.stored import written_out
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.executor.codegen import Codegen, batch_project
 from txndb.sql.executor.table import TableCodec, column_type
 from txndb.sql.optimizer.routine_bodies import located_in
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterDomain, Body, CommentConstraint
-from txndb.sql.plan.expr import Col, Const
+from txndb.sql.plan.expr import Col
 
 
 async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
@@ -48,7 +45,7 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
     domain = c.owned(
         TypeDesc(await allocate_ids(c.kv, 1), here, schema_id, name, base_oid=oid, typmod=typmod)
     )
-    if (below := find_domain(c.statement(), node.type.parts)) is not None:
+    if (below := find_domain(c.statement(), node.type)) is not None:
         domain = replace(domain, domain_id=below.id, default=None if node.type.array_dims else below.default)
     for constraint in node.constraints:
         domain = _constrained(c, domain, constraint)
@@ -58,33 +55,19 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
 
 def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) -> TypeDesc:
     """The domain with one more constraint."""
-    st, type_ = c.statement(), base_type(domain)
-
-    def binder(scope: Scope) -> ExprBinder:
-        return ExprBinder(st, scope, no_rows, clause="check constraints")
-
-    def as_default(expr: ast.Expr) -> None:
-        coerce(st, binder(Scope()).bind(expr), type_, "a", position=constraint.pos)
-
-    def as_check(expr: ast.Expr) -> None:
-        bind_check(st, expr, type_, binder, Const(type_, None))
-
     match constraint:
         case ast.NotNull():
             return msgspec.structs.replace(domain, not_null=not constraint.negated)
         case ast.DefaultValue():
-            as_default(constraint.expr)
-            return msgspec.structs.replace(
-                domain, default=written_out(st, deparse(constraint.expr), as_default)
-            )
+            column = ColumnDesc(0, domain.name, domain.base_oid, domain.typmod)
+            return replace(domain, default=define_default(c.statement(), column, constraint.expr))
         case ast.Check():
-            as_check(constraint.expr)
+            expression = define_check(c.statement(), domain, constraint.expr)
             taken = {check.name for check in domain.checks}
             free = (made for n in count() if (made := f"{domain.name}_check{n or ''}") not in taken)
             if constraint.name in taken:
                 raise _exists(domain, constraint.name)
-            text = written_out(st, constraint.text or deparse(constraint.expr), as_check)
-            check = CheckDesc(constraint.name or next(free), text, constraint.valid)
+            check = CheckDesc(constraint.name or next(free), expression, constraint.valid)
             return msgspec.structs.replace(domain, checks=(*domain.checks, check))
     raise sql_error("42601", "unique constraints not possible for domains", position=constraint.pos)
 

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.queries import output_name
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.ddl.backfill import each_row
@@ -19,17 +18,18 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
+from txndb.sql.parse.column_names import output_name
 
 
 async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> str:
     """CREATE TABLE; they are added to the table that is made without."""
-    before = c.catalog.descriptors
+    before = c.catalog
     others = tuple(one for one in node.constraints if not isinstance(one, ast.Exclude))
     tag = await create_table(c, replace(node, constraints=others))
     for one in node.constraints:
         if isinstance(one, ast.Exclude):
-            for made in c.catalog.descriptors.values():
-                if isinstance(made, TableDesc) and made.id not in before:
+            for old, made in c.catalog.changes_since(before):
+                if isinstance(made, TableDesc) and old is None:
                     c.apply([await add_exclusion(c, made, one)])
     return tag
 

@@ -231,24 +231,3 @@ def referring(c: DdlContext, parent: TableDesc) -> list[tuple[TableDesc, Foreign
         if isinstance(child, TableDesc):
             found += [(child, key) for key in child.foreign_keys if key.table_id == parent.id]
     return found
-
-
-def drop_referring(
-    c: DdlContext, keys: Sequence[tuple[TableDesc, ForeignKeyDesc]], what: str, on: str, *, cascade: bool
-) -> None:
-    """Foreign keys that need `on`, which goes with `what`: they go as well by CASCADE, else 2BP01."""
-    if not keys:
-        return
-    named = [f"constraint {key.name} on table {child.name}" for child, key in keys if not key.parent_id]
-    if not cascade:
-        raise sql_error(
-            "2BP01",
-            f"cannot drop {what} because other objects depend on it",
-            detail="\n".join(f"{name} depends on {on}" for name in named),
-            hint="Use DROP ... CASCADE to drop the dependent objects too.",
-        )
-    c.cascaded += named
-    for child_id in dict.fromkeys(child.id for child, _ in keys):
-        child = c.catalog.by_id(child_id)
-        if isinstance(child, TableDesc):
-            c.apply([without(c, child, [key for owner, key in keys if owner.id == child_id])])

@@ -10,23 +10,32 @@ import re
 from collections.abc import Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.deparse import deparse
-from txndb.sql.binder.dml import parse_expression
+from txndb.sql.binder.dml import guarded_by_predicates
 from txndb.sql.binder.expressions import COLLATIONS
-from txndb.sql.binder.queries import output_name
-from txndb.sql.catalog.descriptors import INDEX_METHODS, ColumnDesc, IndexDesc, TableDesc
+from txndb.sql.binder.printing import definition_sql
+from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.descriptors import (
+    INDEX_METHODS,
+    ColumnDesc,
+    IndexDesc,
+    TableDesc,
+    holds_index_expression,
+)
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.catalog.rowtypes import stored_fields
 from txndb.sql.catalog.store import allocate_ids
+from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.backfill import backfill_index, rewrite_table
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import check_name_free, choose_name, is_storable
+from txndb.sql.ddl.definitions import bind_index_expression, define_over, syntax_of
 from txndb.sql.ddl.lookup import find_table, schema_id_of
-from txndb.sql.ddl.stored import bind_index_expression, kept_generated
 from txndb.sql.executor.codegen import Batch, Codegen, Row
 from txndb.sql.parse import ast
+from txndb.sql.parse.column_names import output_name
 from txndb.sql.plan.expr import Expr
 from txndb.sql.types import gin_keys
 from txndb.sql.types.core import BOOL, UNKNOWN, element_of, type_by_oid
@@ -49,8 +58,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
     c.must_have_settled(old, "CREATE INDEX")
     if old.strategy and node.concurrently:
         raise FeatureNotSupportedError(f'cannot create index on partitioned table "{old.name}" concurrently')
-    values: Values = {}
-    table, index = _defined(c, old, node, values)
+    table, index = _defined(c, old, node)
     for known in old.indexes:
         if node.concurrently and not known.valid and _meaning(old, known) == _meaning(table, index):
             c.note(f'going on with the unfinished index "{index.name}"')
@@ -61,7 +69,9 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
         return "CREATE INDEX"
     check_name_free(c, table.schema_id, index.name, set())
     later = node.concurrently and c.kv.version_in_use >= Since.CONCURRENT_INDEXES
-    if values and not later:
+    values = held_values(c, replace(table, indexes=(*table.indexes, index)), [index])
+    known_values = held_values(c, old, old.indexes) if values else {}
+    if not later and any(known_values.get(at) != value for at, value in values.items()):
         table = await filled(c, old, table, values)
     index = msgspec.structs.replace(index, id=await allocate_ids(c.kv, 1), valid=not later)
     if later:
@@ -122,15 +132,13 @@ def _class_of(name: str, column: ColumnDesc, method: str) -> str:
     return name or fitting[0]
 
 
-def _defined(
-    c: DdlContext, old: TableDesc, node: ast.CreateIndex, values: Values
-) -> tuple[TableDesc, IndexDesc]:
+def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[TableDesc, IndexDesc]:
     """The table with the hidden columns that an index needs, and the index, without an id yet."""
     table = old
     positions: list[int] = []
     names: list[str] = []
     for element in node.elements:
-        table, position, name = _key_column(c, table, element, values)
+        table, position, name = _key_column(c, table, element)
         if position in positions:
             raise FeatureNotSupportedError("a column appears twice in the index", position=element.pos)
         positions.append(position)
@@ -138,8 +146,8 @@ def _defined(
         names.append(f"{name}{same or ''}")
     where = -1
     if node.where is not None:
-        bound = bind_index_expression(c, old, node.where, "index predicates")
-        table, where = _held(c, table, node.where, bound, values)
+        bound = bind_index_expression(c.statement(), old, node.where, "index predicates")
+        table, where = _held(c, table, node.where, bound, "index predicates")
     include = tuple(_included(c, table, name, node.pos) for name in node.include)
     pairs = zip(node.elements, map(table.column_at, positions), strict=True)
     classes = tuple(_class_of(element.opclass, column, node.method) for element, column in pairs)
@@ -192,9 +200,12 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         c.unbuilt += [(table.id, index.id) for index in chosen if not index.valid]
         return
     c.must_have_settled(table, "REINDEX")
+    if held := held_values(c, table, chosen):
+        table = await filled(c, table, table, held)
+        chosen = [
+            index for index in table.indexes if index in chosen or held.keys() & {*index.columns, index.where}
+        ]
     for index in chosen:
-        if not index.valid and (held := held_values(c, table, index)):
-            table = await filled(c, table, table, held)
         made = msgspec.structs.replace(index, id=await allocate_ids(c.kv, 1), valid=True)
         await backfill_index(c, table, made)
         c.discard(table, index)
@@ -204,18 +215,24 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         c.apply([table])
 
 
-def held_values(c: DdlContext, table: TableDesc, index: IndexDesc) -> Values:
-    """What the hidden columns of an index hold."""
-    return {
+def held_values(c: DdlContext, table: TableDesc, indexes: Sequence[IndexDesc]) -> Values:
+    """Return what the hidden columns of these indexes hold."""
+    st = c.statement()
+    bound = {
         column.position: bind_index_expression(
-            c,
-            table,
-            parse_expression(column.generated),
-            "index predicates" if column.position == index.where else "index expressions",
+            st, table, syntax_of(c.catalog, column.generated, table), "index expressions"
         )
-        for column in table.columns
-        if column.hidden and column.generated and column.position in (*index.columns, index.where)
+        for column in filter(holds_index_expression, table.columns)
     }
+    if c.kv.version_in_use >= Since.RESOLVED_DEFINITIONS:
+        bound = guarded_by_predicates(table, bound)
+    return {at: bound[at] for index in indexes for at in (*index.columns, index.where) if at in bound}
+
+
+def expression_name(c: DdlContext, table: TableDesc, expression: Definition | None) -> str:
+    """Return the name of the hidden column that holds an index expression. Messages and EXPLAIN show it."""
+    assert expression is not None
+    return f"({definition_sql(CatalogContext(c.catalog, c.info, virtual=c.virtual), expression, table)})"
 
 
 def with_values(table: TableDesc, values: Values) -> Batch:
@@ -234,9 +251,7 @@ def _included(c: DdlContext, table: TableDesc, name: str, place: int) -> int:
     return column.position
 
 
-def _key_column(
-    c: DdlContext, table: TableDesc, element: ast.IndexElement, values: Values
-) -> tuple[TableDesc, int, str]:
+def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> tuple[TableDesc, int, str]:
     """The table, the position of an element of an index there, and what it gives to the index's name."""
     expr = element.expr
     if isinstance(expr, ast.Collate) and expr.collation.name in COLLATIONS:
@@ -246,42 +261,39 @@ def _key_column(
         if column is None or column.hidden:
             raise sql_error("42703", f'column "{expr.parts[-1]}" does not exist')
         return table, column.position, column.name
-    bound = bind_index_expression(c, table, expr, "index expressions")
+    bound = bind_index_expression(c.statement(), table, expr, "index expressions")
     if not is_storable(bound.type) or bound.type.oid == UNKNOWN.oid:
         raise FeatureNotSupportedError(f"indexes over {bound.type} are not supported", position=element.pos)
-    table, position = _held(c, table, expr, bound, values)
+    table, position = _held(c, table, expr, bound, "index expressions")
     name = output_name(expr)
     return table, position, "expr" if name == "?column?" else name
 
 
-def _held(
-    c: DdlContext, table: TableDesc, expr: ast.Expr, bound: Expr, values: Values
-) -> tuple[TableDesc, int]:
+def _held(c: DdlContext, table: TableDesc, expr: ast.Expr, bound: Expr, clause: str) -> tuple[TableDesc, int]:
     """The table with a hidden column for an expression, and its position; another index may have it already."""
     c.needs("indexes over expressions, and partial ones,", expr.pos)
     type_ = BOOL if bound.type.oid == UNKNOWN.oid else bound.type
-    text = deparse(expr)
+    definition = define_over(c.statement(), table, expr, clause)
     made = ColumnDesc(
         table.next_position,
-        f"({text})",
+        expression_name(c, table, definition),
         type_.oid,
         type_.typmod,
         hidden=True,
-        generated=text,
+        generated=definition,
         fields=stored_fields(c.catalog, type_.oid),
     )
     if (element_of(type_) or type_).category == "P":
         raise sql_error("42P16", f"an index expression has pseudo-type {type_}")
-    made = kept_generated(c, table, made)
     unfilled = {p for index in table.indexes if not index.valid for p in (*index.columns, index.where)}
     for column in table.columns:
         if (
             column.hidden
             and column.position not in unfilled
-            and (column.generated, column.type_oid) == (made.generated, made.type_oid)
+            and (column.generated and column.generated.tree, column.type_oid)
+            == (definition.tree, made.type_oid)
         ):
             return table, column.position
-    values[made.position] = bound
     columns = (*table.columns, made)
     return msgspec.structs.replace(table, columns=columns, next_position=made.position + 1), made.position
 

@@ -48,13 +48,15 @@ def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
 
 
 def follow_owners(c: DdlContext, before: Catalog) -> None:
-    """After any DDL: a table's sequences have its owner, and default privileges go with their schema."""
-    now = c.catalog.descriptors
-    for found in now.values():
-        if isinstance(found, SequenceDesc) and isinstance(table := now.get(found.owner_table_id), TableDesc):
-            if table.owner_id != found.owner_id and table is not before.descriptors.get(table.id):
-                c.apply([with_owner(found, table.owner_id)])
-        elif isinstance(found, DatabaseDesc):
-            kept = tuple(one for one in found.default_acls if not one.schema_id or one.schema_id in now)
-            if kept != found.default_acls:
-                c.apply([replace(found, default_acls=kept)])
+    """After any DDL, give a table's sequences its owner, and drop the default privileges of a dropped schema."""
+    for old, new in c.catalog.changes_since(before):
+        if isinstance(old, TableDesc) and isinstance(new, TableDesc) and old.owner_id != new.owner_id:
+            owned = [s for s in c.catalog.dependents(new.id) if isinstance(s, SequenceDesc)]
+            c.apply([with_owner(sequence, new.owner_id) for sequence in owned])
+        elif isinstance(old, SchemaDesc) and new is None:
+            database = c.catalog.descriptors.get(old.database_id)
+            if isinstance(database, DatabaseDesc) and any(
+                one.schema_id == old.id for one in database.default_acls
+            ):
+                left = tuple(one for one in database.default_acls if one.schema_id != old.id)
+                c.apply([replace(database, default_acls=left)])

@@ -113,9 +113,8 @@ def must_allow_results(c: DdlContext, before: Catalog) -> None:
     """USAGE on the types that objects have begun to have, and CREATE where objects were renamed or moved to."""
     if c.info.authority(before).superuser:
         return
-    for now in c.catalog.descriptors.values():
-        was = before.descriptors.get(now.id)
-        if now is was:
+    for was, now in c.catalog.changes_since(before):
+        if now is None:
             continue
         for used in map(c.catalog.by_id, sorted(_types_of(now) - _types_of(was))):
             if isinstance(used, TypeDesc):

@@ -9,24 +9,20 @@ from msgspec.structs import replace
 
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.calls import gives_whole_result, result_type
-from txndb.sql.binder.coerce import coerce
-from txndb.sql.binder.deparse import deparse
-from txndb.sql.binder.dml import no_rows
-from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.overloads import is_determined, visible_functions
-from txndb.sql.binder.scope import Scope
-from txndb.sql.binder.views import without_stars
+from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, SchemaDesc
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.signatures import argument_type, signature_of
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import define_argument_default, define_body
+from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.privileges import owns_schema
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.schemas import find_schema
-from txndb.sql.ddl.stored import with_regclass_schemas, written_out
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.functions import resolve
@@ -38,7 +34,7 @@ from txndb.sql.optimizer.routine_bodies import (
     must_know_language,
     plan_sql_body,
 )
-from txndb.sql.parse import ast
+from txndb.sql.parse import ast, parse
 from txndb.sql.parse.routinetree import (
     AlterRoutine,
     Body,
@@ -129,15 +125,7 @@ def argument_of(c: DdlContext, formal: Formal) -> ArgumentDesc:
         return made
     if formal.mode in "ot":
         raise _invalid("only input parameters can have default values")
-    st = c.statement()
-
-    def bind(expr: ast.Expr) -> None:
-        value = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions").bind(expr)
-        if made.type_oid not in resolve.POLYMORPHIC:
-            coerce(st, value, type_by_oid(made.type_oid), "a", position=expr.pos)
-
-    bind(formal.default)
-    return replace(made, default=written_out(st, deparse(formal.default), bind))
+    return replace(made, default=define_argument_default(c.statement(), made, formal.default))
 
 
 def _result(c: DdlContext, node: CreateRoutine, arguments: Sequence[ArgumentDesc]) -> ArgumentDesc:
@@ -271,19 +259,13 @@ def _check_body(c: DdlContext, function: FunctionDesc) -> None:
     if function.language != "sql" or any(a.type_oid in resolve.POLYMORPHIC for a in function.arguments):
         bind_body(st, function, declared_call(function))
         return
-    st.stars = {}
-    types = plan_sql_body(st, function)
+    statements = tuple(parse(function.body))
+    if function.form:
+        body = define_body(st, function, function.body)
+        c.apply([replace(function, body="", sql_body=body)])
+    types = plan_sql_body(st, function, statements)
     if function.result.type_oid != VOID.oid:
         gives_whole_result(c.catalog, types, result_type(function))
-    if function.form:
-        body = with_regclass_schemas(st, without_stars(function.body, 0, st.stars))
-        c.apply(
-            [
-                replace(
-                    function, body=body, search_path=c.info.path_to_keep(c.catalog), uses=tuple(st.relations)
-                )
-            ]
-        )
 
 
 def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bool = False) -> FunctionDesc:
@@ -329,18 +311,17 @@ async def alter_routine(c: DdlContext, node: AlterRoutine) -> str:
 
 
 async def drop_routines(c: DdlContext, node: DropRoutine) -> str:
-    """DROP; what depends on them is `dependents`' affair."""
+    """Run DROP FUNCTION, PROCEDURE, ROUTINE or AGGREGATE."""
     found = []
     for which in node.signatures:
         try:
             function = find_routine(c, node.kind, which)
             if not owns_schema(c, function.schema_id):
                 c.authority.must_own(function)
-            found.append(function.id)
+            found.append(Address(function.id))
         except SqlError as error:
             if not node.if_exists or error.code not in ("42883", "42704", "3F000"):
                 raise
             c.note(f"{error.message}, skipping")
-    if found:
-        c.apply([], found)
+    await drop_objects(c, found, cascade=node.cascade)
     return f"DROP {node.kind}"

@@ -67,11 +67,6 @@ def find_schema(c: DdlContext, name: str, *, if_exists: bool = False) -> SchemaD
     return found
 
 
-def objects_in(c: DdlContext, schema: SchemaDesc) -> list[Relation]:
-    """What a schema holds."""
-    return [found for found in c.catalog.relations(c.info.database_id) if found.schema_id == schema.id]
-
-
 def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Relation | None:
     """A relation of that kind; 42P01 or 42809."""
     schema_id = schema_id_of(c.catalog, c.info, name)
@@ -128,10 +123,8 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
         raise sql_error("42P07", f'relation "{name}" already exists{where}')
     moved = [msgspec.structs.replace(found, name=name, schema_id=schema_id)]
     if isinstance(found, TableDesc) and node.schema:  # its own sequences go with it
-        owned = {column.sequence_id for column in found.columns if column.sequence_id}
-        for sequence in c.catalog.sequences(c.info.database_id):
-            if sequence.id in owned:
-                moved.append(msgspec.structs.replace(sequence, schema_id=schema_id))
+        owned = (one for one in c.catalog.dependents(found.id) if isinstance(one, SequenceDesc))
+        moved += [msgspec.structs.replace(sequence, schema_id=schema_id) for sequence in owned]
     c.apply(moved)
     return tag
 

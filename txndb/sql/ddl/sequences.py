@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import cast
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.coerce import resolve_type_name
-from txndb.sql.catalog.descriptors import SequenceDesc, TableDesc
+from txndb.sql.catalog.descriptors import Descriptor, SequenceDesc, TableDesc
+from txndb.sql.catalog.renumber import renumbered
 from txndb.sql.catalog.store import allocate_ids, sequence_key
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
@@ -110,25 +112,22 @@ async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, va
     """RESTART is transactional, so the sequence gets a new id with a new counter, and no node has a block of that.
     The counter is written at once, because nextval() reads it outside of this transaction."""
     _check_position(changed, value)
-    fresh = await allocate_ids(c.kv, 1)
-    changed = msgspec.structs.replace(changed, id=fresh)
-    await sequence_state(c).cache.set(changed, (value, False))
-    sequence_state(c).follow_restart(found.id, fresh)
-    c.txn.delete(sequence_key(found.id))
-    owners = [
-        msgspec.structs.replace(
-            table,
-            columns=tuple(
-                msgspec.structs.replace(column, sequence_id=fresh)
-                if column.sequence_id == found.id
-                else column
-                for column in table.columns
-            ),
-        )
-        for table in c.catalog.tables(c.info.database_id)
-        if any(column.sequence_id == found.id for column in table.columns)
-    ]
-    c.apply([changed, *owners], [found.id])
+    await sequence_state(c).cache.set(await renew_sequence(c, changed), (value, False))
+
+
+async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
+    """Give a sequence a new id, and so a new counter of which no node has cached a block."""
+    made = replace(sequence, id=await allocate_ids(c.kv, 1))
+    sequence_state(c).follow_restart(sequence.id, made.id)
+    c.txn.delete(sequence_key(sequence.id))
+
+    def new_id(one: int) -> int:
+        return made.id if one == sequence.id else one
+
+    table = c.catalog.by_id(sequence.owner_table_id)
+    users: list[Descriptor] = c.catalog.dependents(sequence.id) + ([table] if table else [])
+    c.apply([made, *(renumbered(one, new_id) for one in users)], [sequence.id])
+    return made
 
 
 def with_options(

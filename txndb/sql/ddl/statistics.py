@@ -8,17 +8,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.deparse import deparse
+from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import define_over, row_binder
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.roles import find_role
-from txndb.sql.ddl.stored import check_binder, written_out
 from txndb.sql.parse import ast
 from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
 from txndb.sql.plan.expr import Col
-from txndb.sql.system.objects import as_element, without_parentheses
 
 COLUMNS_MAX: Final = 8
 TARGET_MAX: Final = 10_000
@@ -60,11 +59,11 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     return "CREATE STATISTICS"
 
 
-def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> str:
+def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definition:
     """Columns in the table's order, then expressions."""
     if len(node.exprs) > COLUMNS_MAX:
         raise sql_error("54011", f"cannot have more than {COLUMNS_MAX} columns in statistics")
-    binder = check_binder(c, table, "statistics expressions")
+    binder = row_binder(c.statement(), table, "statistics expressions")
     bound = {expr: binder.bind(expr) for expr in node.exprs}
     if unknown := set(node.kinds) - set(_KINDS):
         raise sql_error("42601", f'unrecognized statistics kind "{min(unknown)}"')
@@ -75,11 +74,7 @@ def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> str:
     exprs = sorted(
         bound, key=lambda expr: one.id if isinstance(one := bound[expr], Col) else table.next_position
     )
-    texts = [
-        deparse(e) if isinstance(e, ast.ColumnRef) else as_element(without_parentheses(deparse(e)))
-        for e in exprs
-    ]
-    return written_out(binder.st, f"ROW({', '.join(texts)})", binder.bind)
+    return define_over(c.statement(), table, ast.RowExpr(tuple(exprs)), "statistics expressions")
 
 
 async def change_statistics(c: DdlContext, node: ChangeStatistics) -> str:

@@ -8,14 +8,13 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.sql.binder.definitions import parse_located
 from txndb.sql.binder.overloads import visible_functions
 from txndb.sql.catalog.acl import lists
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.stored import written_out
+from txndb.sql.ddl.definitions import define_when
 from txndb.sql.optimizer.routine_bodies import bind_when
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
@@ -64,7 +63,7 @@ async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
     st, when = c.statement(), None
     if node.when is not None:
         _check_when(c, owner, node, node.when.expr)
-        when = written_out(st, node.when.text, lambda expr: bind_when(st, owner, expr))
+        when = define_when(st, owner, node.when.expr)
     old = next(
         (t for t in owner.triggers if t.name == node.name and node.or_replace and not t.constraint), None
     )
@@ -189,27 +188,4 @@ async def enable_trigger(c: DdlContext, table: TableDesc, action: EnableTrigger)
     """ENABLE or DISABLE TRIGGER. Foreign keys are no triggers here: ALL leaves them in force."""
     for trigger in table.triggers if action.name is None else (_trigger(table, action.name),):
         table = with_trigger(table, replace(trigger, state=action.state))
-    return table
-
-
-def without_triggers_of(c: DdlContext, table: TableDesc, action: ast.DropColumn | ast.SetType) -> TableDesc:
-    """The table without the triggers that name a column which goes by CASCADE; else such a one is an error."""
-    column = table.column(action.name if isinstance(action, ast.DropColumn) else action.column)
-    for trigger in table.triggers:
-        named = [
-            n.parts[1:]
-            for n in nodes_in(parse_located(trigger.when or "true"))
-            if isinstance(n, ast.ColumnRef)
-        ]
-        if column is None or not (column.position in trigger.columns or (column.name,) in named):
-            continue
-        if isinstance(action, ast.SetType):
-            raise FeatureNotSupportedError("cannot alter type of a column used in a trigger definition")
-        c.cascade(
-            f"column {column.name} of table {table.name}",
-            [f"trigger {trigger.name} on table {table.name}"],
-            action.cascade,
-        )
-        table = without_trigger(table, trigger)
-        c.apply([table])
     return table

@@ -113,16 +113,6 @@ def _with_label(found: TypeDesc, node: ast.AlterEnum) -> list[EnumLabel]:
     return [*labels[:at], EnumLabel((low + high) // 2, node.value), *labels[at:]]
 
 
-def drop_type(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
-    """DROP TYPE; what depends on it is `dependents`' affair."""
-    found = find_type_named(c, name, if_exists=node.if_exists)
-    if found is None:
-        return
-    if node.kind == "DOMAIN" and not found.base_oid:
-        raise sql_error("42809", f'"{found.name}" is not a domain')
-    c.apply([], [found.id])
-
-
 async def rename_type(c: DdlContext, found: TypeDesc, name: str, schema_id: int) -> None:
     """ALTER TYPE … RENAME TO, SET SCHEMA."""
     if c.catalog.type(c.info.database_id, name, schema_id) is not None:

@@ -7,25 +7,24 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from txndb.errors import SqlError, TxndbError, sql_error
+from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.queries import QueryBinder
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import Scope, target_schema_id
 from txndb.sql.binder.targets import ChangeTarget
-from txndb.sql.binder.views import bind_view, without_stars
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, ViewDesc, rowid_name
 from txndb.sql.catalog.rowtypes import stored_fields
-from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.alter_views import check_view_options
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import define_query
 from txndb.sql.ddl.lookup import must_be_here
 from txndb.sql.ddl.schemas import find_object
-from txndb.sql.ddl.stored import with_regclass_schemas
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.table import column_type
 from txndb.sql.optimizer.planner import plan_statement
-from txndb.sql.parse import ast, parse_one
+from txndb.sql.parse import ast
 from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, element_of
 
 
@@ -51,10 +50,9 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
     c.needs("views", node.pos)
     name = node.name.name
     st = c.statement()
-    st.stars, st.demands.with_policies = {}, False
-    plan, names = QueryBinder(st).bind_query(node.query, Scope())
+    query = define_query(st, node.query)
+    plan, names = QueryBinder(st).bind_query(restore(c.catalog, query), Scope())
     columns = _columns(names, [column.type for column in plan.columns], node.columns, "CREATE VIEW")
-    text = with_regclass_schemas(st, without_stars(node.text, node.start, st.stars))
     schema_id = await schema_for(c, node.name, _persistence(c, node, st.relations))
     old = c.catalog.relation(c.info.database_id, name, schema_id)
     if old is not None or c.catalog.name_taken(c.info.database_id, schema_id, name):
@@ -70,9 +68,9 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
         schema_id,
         name,
         tuple(columns),
-        text,
-        c.info.path_to_keep(c.catalog),
-        tuple(st.relations),
+        query,
+        (),
+        (),
         old.comment if old is not None else "",
     )
     made = c.owned(replace(made, options=node.options))
@@ -85,7 +83,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
             owner_id=old.owner_id,
             acl=old.acl,
         )
-    if made.id in made.uses:
+    if made.id in st.relations:
         raise sql_error("42P17", f'infinite recursion detected in rules for relation "{name}"')
     c.apply([made])
     c.apply([replace(made, writable=_writable(c, made))])
@@ -93,7 +91,7 @@ async def create_view(c: DdlContext, node: ast.CreateView) -> str:
 
 
 def _writable(c: DdlContext, view: ViewDesc) -> tuple[int, ...]:
-    name = ast.Name((c.catalog.descriptors[view.schema_id].name, view.name))
+    name = ast.Name((view.name,), oid=view.id)
     try:
         target = ChangeTarget(QueryBinder(c.inspecting()), name, "UPDATE")
     except SqlError:
@@ -129,53 +127,6 @@ def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
             )
         if (before.type_oid, before.typmod) != (after.type_oid, after.typmod):
             raise sql_error("42P16", f'cannot change data type of view column "{before.name}"')
-
-
-def check_views(c: DdlContext, before: Catalog, what: str, *, cascade: bool) -> None:
-    """Views that the change since `before` has left without something they read: by CASCADE they go too, else 2BP01."""
-    here = c.info.database_id
-    old, new = before.tracking(None), c.catalog.tracking(None)
-    views = new.views(here)
-    gone: list[str] = []
-    while views:
-        changed = {i for view in views for i in view.uses if new.by_id(i) is not old.by_id(i)}
-        broken = [view for view in views if changed & set(view.uses) and not _works(c, view)]
-        if not broken:
-            break
-        if not cascade:
-            raise sql_error(
-                "2BP01",
-                f"cannot {what} because other objects depend on it",
-                detail="\n".join(
-                    f"view {view.name} depends on {_reason(old, view, changed)}" for view in broken
-                ),
-                hint="Use DROP ... CASCADE to drop the dependent objects too.",
-            )
-        gone += [view.name for view in broken]
-        c.apply([], [view.id for view in broken])
-        new = c.catalog.tracking(None)
-        views = new.views(here)
-    c.cascaded += [f"view {name}" for name in gone]
-
-
-def _reason(old: Catalog, view: ViewDesc, changed: set[int]) -> str:
-    found = next(old.by_id(i) for i in view.uses if i in changed)
-    kind = "view" if isinstance(found, ViewDesc) else "table" if isinstance(found, TableDesc) else "sequence"
-    return f"{kind} {getattr(found, 'name', '')}"
-
-
-def _works(c: DdlContext, view: ViewDesc) -> bool:
-    """Whether the view's query gives what it gave."""
-    try:
-        plan = bind_view(QueryBinder(c.inspecting()), view)
-    except TxndbError:
-        return False
-    return [column.type.oid for column in plan.columns] == [column.type_oid for column in view.columns] or (
-        all(
-            column.type_oid == TEXT.oid or made.type.oid == column.type_oid
-            for column, made in zip(view.columns, plan.columns, strict=True)
-        )
-    )
 
 
 # --- tables from queries
@@ -241,8 +192,7 @@ async def _make(
 async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
     """Insert a query's rows; how many. They are not tested against domains: an outer join may give NULL of any."""
     c.apply([replace(table, columns=tuple(replace(column, domain_id=0) for column in table.columns))])
-    schema = next(s.name for s in c.catalog.schemas(c.info.database_id) if s.id == table.schema_id)
-    insert = ast.Insert(ast.Name((schema, table.name)), None, (), (), query)
+    insert = ast.Insert(ast.Name((table.name,), oid=table.id), None, (), (), query)
     st = c.statement()
     st.demands.filled = table.id
     plan = plan_statement(st, insert)
@@ -255,10 +205,7 @@ async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
 
 async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     c.needs("materialized views", node.pos)
-    st = c.statement()
-    st.stars = {}
-    QueryBinder(st).bind_query(node.query, Scope())
-    text = with_regclass_schemas(st, without_stars(node.text, node.start, st.stars))
+    query = define_query(c.statement(), node.query)
     schema_id = target_schema_id(c.catalog, c.info, node.name)
     made = await _make(
         c, schema_id, node.name, node.query, node.columns, "CREATE MATERIALIZED VIEW", node.if_not_exists
@@ -266,13 +213,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
     if made is None:
         return "CREATE MATERIALIZED VIEW"
     count = await _fill(c, made, node.query) if node.with_data else 0
-    c.apply(
-        [
-            msgspec.structs.replace(
-                made, query=text, search_path=c.info.path_to_keep(c.catalog), populated=node.with_data
-            )
-        ]
-    )
+    c.apply([msgspec.structs.replace(made, query=query, populated=node.with_data)])
     return f"SELECT {count}" if node.with_data else "CREATE MATERIALIZED VIEW"
 
 
@@ -285,12 +226,12 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     for index in indexes:
         c.discard(found, index)
     primary, *others = (msgspec.structs.replace(index, id=first + at) for at, index in enumerate(indexes))
-    empty = msgspec.structs.replace(found, primary=primary, indexes=tuple(others), query="")
+    empty = msgspec.structs.replace(found, primary=primary, indexes=tuple(others), query=None)
     c.apply([empty])
     if node.with_data:
-        query = parse_one(found.query)
-        assert isinstance(query, ast.Query)
-        info, c.info = c.info, replace(c.info, search_path=found.search_path, role_id=found.owner_id)
+        assert found.query is not None
+        query = restore(c.catalog, found.query)
+        info, c.info = c.info, replace(c.info, role_id=found.owner_id)
         try:
             await _fill(c, empty, query)
         finally:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from txndb.sql.binder.deparse import quote_literal
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
@@ -33,6 +32,7 @@ from txndb.sql.plan.expr import (
     transform,
 )
 from txndb.sql.types import format_text
+from txndb.sql.types.text.strings import quote_literal
 from txndb.txn.api import Lock
 
 

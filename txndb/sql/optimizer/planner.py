@@ -14,11 +14,11 @@ from txndb.sql.binder.child_tables import bind_members
 from txndb.sql.binder.dml import BoundDml, DmlBinder, no_rows
 from txndb.sql.binder.dml_policies import with_rights
 from txndb.sql.binder.expressions import ExprBinder
-from txndb.sql.binder.from_clause import bind_common, plan_change
+from txndb.sql.binder.from_clause import check_unreferenced_ctes
 from txndb.sql.binder.inheritance import is_append_rel
 from txndb.sql.binder.merge import bind_merge
 from txndb.sql.binder.queries import QueryBinder
-from txndb.sql.binder.scope import BindContext, Cte, Scope
+from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.optimizer.physical_planner import choose, compact
@@ -68,7 +68,7 @@ def plan_statement(st: BindContext, node: ast.Statement, *, to_run: bool = True)
     st.plan_change = partial(_plan_change, st)
     plan = _plan_query(st, node) if isinstance(node, ast.Query) else _plan_change(st, node)
     read = len(st.changes)
-    _check_unreferenced_ctes(st)
+    check_unreferenced_ctes(QueryBinder(st))
     if to_run:
         st.demands.check_all()
     if st.changes:
@@ -134,18 +134,6 @@ def _plan_call(st: BindContext, node: CallProcedure) -> Plan:
     root = ConstantRows(layout={}, width=len(call.args), exprs=(call.args,))
     output = tuple(OutputColumn(*field) for field in call.type.fields)
     return Plan(root=root, output=output or None, kind="CALL", procedure=call.fn)
-
-
-def _check_unreferenced_ctes(st: BindContext) -> None:
-    """Bind the unreferenced CTEs, which do not run but must be valid."""
-    while st.unnamed:
-        table, (common, visible) = st.unnamed.popitem()
-        st.ctes, scope = visible[: common.level], common.scope
-        yield_point(len(st.ctes) // 256)
-        if isinstance(table.query, ast.Query):
-            bind_common(QueryBinder(st), table, scope)
-        else:
-            plan_change(st, Cte(table, len(st.ctes), scope))
 
 
 def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:

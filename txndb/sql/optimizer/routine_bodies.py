@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder.calls import RoutineCall, result_type
@@ -13,6 +13,8 @@ from txndb.sql.binder.dml import no_rows
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.fields import place_of_field
+from txndb.sql.binder.resolver import name_stored_columns
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.binder.variables import TRANSITION, Variables, argument_slots
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
@@ -23,6 +25,7 @@ from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
 from txndb.sql.functions import resolve
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.deparse import deparse
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.statements import Returns, parse_body
 from txndb.sql.parse.routinetree import Body, TypeOfColumn
@@ -75,7 +78,7 @@ class BoundBody(NamedTuple):
 def declared_type(st: BindContext, node: ast.TypeName | TypeOfColumn) -> Declared:
     """The type that a declaration names."""
     if isinstance(node, ast.TypeName):
-        domain = find_domain(st, node.parts)
+        domain = find_domain(st, node)
         return Declared(resolve_type_name(st, node), domain.id if domain is not None else 0)
     *table, name = node.parts
     if not table:
@@ -113,7 +116,10 @@ def bind_body(
     if function.language == "sql":
         inputs, text = function.inputs, function.body
         slots = argument_slots(function.name, inputs)
-        code = [pl.Sql(node, text[node.pos - 1 : node.end], slots) for node in parse(text)]
+        if function.sql_body is None:
+            code = [pl.Sql(node, text[node.pos - 1 : node.end], slots) for node in parse(text)]
+        else:
+            code = [pl.Sql(node, deparse(node), slots) for node in restore(st.catalog, function.sql_body)]
         declared = [d for d, a in zip(declared, function.arguments, strict=True) if a.mode in "ibv"]
         return BoundBody(code, declared, Variables(slots, len(inputs)))
     names = [argument.name for argument in function.arguments]
@@ -176,8 +182,7 @@ def bind_when(st: BindContext, table: TableDesc | ViewDesc, condition: ast.Expr)
     for side, first in (("new", 0), ("old", len(fields))):
         columns = [Col(type_, at, name) for at, (name, type_) in enumerate(fields, first)]
         scope.add_table(side, [column.name for column in columns], columns)
-    for column in scope.columns:
-        column.relation_id = table.id
+        name_stored_columns(scope.listed(side), table, side, 0)
     return ExprBinder(st, scope, no_rows, clause="trigger WHEN conditions").bind_condition(condition, "WHEN")
 
 
@@ -188,25 +193,18 @@ def declared_call(function: FunctionDesc) -> RoutineCall:
     )
 
 
-def plan_sql_body(st: BindContext, function: FunctionDesc) -> list[SqlType] | None:
-    """Plan an SQL function's statements, recording their references in `st`. Return the last one's column types."""
-    body = bind_body(st, function, declared_call(function))
+def plan_sql_body(
+    st: BindContext, function: FunctionDesc, statements: Sequence[ast.Statement]
+) -> list[SqlType] | None:
+    """Plan the statements of an SQL function, to check them. Return the last one's column types."""
+    types: list[SqlType | None] = [type_by_oid(argument.type_oid) for argument in function.inputs]
     output = None
-    for sql in cast(list[pl.Sql], body.code):
+    for statement in statements:
         output = None
-        if isinstance(sql.node, ast.Query | ast.Insert | ast.Update | ast.Delete | ast.Merge):
-            own = BindContext(
-                st.catalog, st.info, st.virtual, [one.type for one in body.declared], st.context
-            )
-            own.variables, own.relations, own.mentions, own.stars = (
-                body.given,
-                st.relations,
-                st.mentions,
-                st.stars,
-            )
-            output = plan_statement(own, sql.node, to_run=False).output
+        if isinstance(statement, ast.Query | ast.Insert | ast.Update | ast.Delete | ast.Merge):
+            own = st.with_parameters(list(types))
+            own.variables = Variables(argument_slots(function.name, function.inputs), len(types))
+            output = plan_statement(own, statement, to_run=False).output
         elif function.form:
-            raise FeatureNotSupportedError(
-                "only queries and data changes are supported in an unquoted function body"
-            )
+            raise FeatureNotSupportedError("only queries and DML are supported in an unquoted function body")
     return None if output is None else [column.type for column in output]

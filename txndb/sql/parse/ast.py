@@ -34,6 +34,7 @@ from txndb.sql.parse.objecttree import (
 )
 from txndb.sql.parse.partitiontree import ForValues, PartitionBy
 from txndb.sql.parse.querytree import (
+    BUILT_IN,
     Alias,
     ArrayExpr,
     ArraySubquery,
@@ -103,11 +104,13 @@ from txndb.sql.parse.querytree import (
     Unary,
     Update,
     Values,
+    Verbatim,
     When,
     WindowSpec,
 )
 
 __all__ = [
+    "BUILT_IN",
     "AddColumn",
     "AddConstraint",
     "Alias",
@@ -257,6 +260,7 @@ __all__ = [
     "VacuumTarget",
     "ValidateConstraint",
     "Values",
+    "Verbatim",
     "When",
     "WindowSpec",
 ]

@@ -19,11 +19,15 @@ class Node(msgspec.Struct, frozen=True, eq=False, kw_only=True):
             return NotImplemented
         return all(getattr(self, f) == getattr(other, f) for f in self.__struct_fields__ if f not in _SPAN)
 
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
     def __hash__(self) -> int:
         return hash((type(self), *(getattr(self, f) for f in self.__struct_fields__ if f not in _SPAN)))
 
 
 _SPAN = ("pos", "end")
+BUILT_IN = -1
 
 
 class Expr(Node, frozen=True, eq=False):
@@ -44,7 +48,9 @@ class Name(Node, frozen=True, eq=False):
 
     parts: tuple[str, ...]
     only: bool = False
-    """Of a table: without its children."""
+    """Whether a table is meant without its children."""
+    oid: int = 0
+    """In syntax that is restored from a stored definition, the id of the object. The binder then ignores the name."""
 
     @property
     def name(self) -> str:
@@ -71,7 +77,10 @@ class TypeName(Node, frozen=True, eq=False):
     modifiers: tuple[Expr, ...] = ()
     array_dims: int = 0
     fields: str | None = None
-    """Of an interval: "year", "day to second", …"""
+    """The fields of an interval: "year", "day to second", …"""
+    oid: int = 0
+    typmod: int = -1
+    """These are set as `Name.oid` is. The name of a built-in type is then its whole SQL spelling."""
 
     @property
     def name(self) -> str:
@@ -107,6 +116,14 @@ class ColumnRef(Expr, frozen=True, eq=False):
     """`a`, `t.a`, `s.t.a`: also a whole-row reference `t`, which only the binder can tell."""
 
     parts: tuple[str, ...]
+    nth: int = 0
+    """In restored syntax, which of a range's columns of this name is meant, from 1."""
+
+
+class Verbatim(Expr, frozen=True, eq=False):
+    """Text that the deparser prints as it is. EXPLAIN uses it for values that SQL cannot name."""
+
+    text: str
 
 
 class Star(Expr, frozen=True, eq=False):
@@ -336,6 +353,8 @@ class FunctionCall(Expr, frozen=True, eq=False):
     over: WindowSpec | None = None
     within: tuple[SortKey, ...] = ()
     """WITHIN GROUP (ORDER BY …)"""
+    oid: int = 0
+    """In restored syntax, the id of a user's function, or `BUILT_IN`."""
 
 
 class GroupingSet(Expr, frozen=True, eq=False):

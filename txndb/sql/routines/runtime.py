@@ -7,18 +7,15 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from msgspec.structs import replace
-
 from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder.calls import RoutineCall
-from txndb.sql.binder.definitions import parse_located
 from txndb.sql.binder.inline_subqueries import InlineQuery
+from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
-from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.rowtypes import row_type_of, use_type
 from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.executor.build import Builder
@@ -144,10 +141,6 @@ class Routines:
         with self._context.identity.acting_as(None, function.owner_id):
             return self._call(function, call, values, firing, False)
 
-    def _has_path_of(self, function: FunctionDesc) -> bool:
-        key = ("path", function.database_id, self._context.info.search_path)
-        return function.search_path == self.nesting.kept(key, lambda st: st.info.path_to_keep(st.catalog))
-
     def _call(
         self,
         function: FunctionDesc,
@@ -157,12 +150,6 @@ class Routines:
         may_commit: bool,
     ) -> Any:
         settings = function.settings
-        if function.form and not self._has_path_of(function):
-            path = (
-                *function.search_path,
-                "pg_temp",
-            )  # the caller's tables do not stand in for the function's
-            settings = (*settings, ("search_path", ", ".join(map(quote_identifier, path))))
         with self.nesting.settings(settings) if settings else nullcontext():
             program = self._program(call, firing and firing.trigger)
             may_commit = may_commit and not settings
@@ -248,10 +235,9 @@ class Routines:
         """A trigger's WHEN."""
 
         def make(st: BindContext) -> Callable[[Any, Sequence[Any], Any], bool]:
-            st.info = replace(st.info, search_path=("public",))
-            st.demands.kept_uses = ()
+            assert firing.trigger.when is not None
             use_type(st.catalog, row_type_of(firing.table).oid)
-            condition = bind_when(st, firing.table, parse_located(firing.trigger.when or ""))
+            condition = bind_when(st, firing.table, restore(st.catalog, firing.trigger.when, firing.table))
             return row_condition(Codegen({at: at for at in columns_of(condition)}, 0), (condition,))
 
         test = self.nesting.kept(("when", firing.trigger.id), make)

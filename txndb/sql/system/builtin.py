@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, ArgumentDesc, SequenceDesc, TypeDesc
 from txndb.sql.catalog.names import PG_CATALOG_OID
 from txndb.sql.catalog.signatures import argument_oid
@@ -281,7 +282,10 @@ class Builtins:
         ]
         for stored in (*catalog.types(here), *rows):
             if stored.base_oid:
-                row = {**self._domain_row(stored, read_types()[stored.base_oid]), "typarray": stored.oid + 1}
+                row = {
+                    **self._domain_row(view, stored, read_types()[stored.base_oid]),
+                    "typarray": stored.oid + 1,
+                }
                 below = argument_oid(catalog, ArgumentDesc("", stored.base_oid, stored.domain_id))
                 row = {**row, "typbasetype": below, "typtypmod": -1} if stored.domain_id else row
             else:
@@ -303,7 +307,7 @@ class Builtins:
             "typstorage": "x",
         }
 
-    def _domain_row(self, stored: TypeDesc, below: TypeFacts) -> Row:
+    def _domain_row(self, view: View, stored: TypeDesc, below: TypeFacts) -> Row:
         return {
             "oid": stored.oid,
             "typname": stored.name,
@@ -324,8 +328,8 @@ class Builtins:
             "typbasetype": stored.base_oid,
             "typtypmod": stored.typmod,
             "typcollation": below.collation,
-            "typdefault": stored.default,
-            "typdefaultbin": stored.default,
+            "typdefault": stored.default and definition_sql(view.context, stored.default),
+            "typdefaultbin": stored.default and definition_sql(view.context, stored.default),
         }
 
     def _enum_row(self, stored: TypeDesc, *, array: bool = False) -> Row:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from txndb.sql.catalog.descriptors import CheckDesc, TypeDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.system import objects
-from txndb.sql.system.relations import Row, View
+from txndb.sql.system.relations import Row, View, handle
 
 
 def domain_checks(catalog: Catalog, database_id: int) -> Iterator[tuple[int, TypeDesc, CheckDesc]]:
@@ -30,5 +30,5 @@ def pg_constraint(view: View) -> Iterator[Row]:
             "contypid": domain.oid,
             "convalidated": check.valid,
             "conislocal": True,
-            "conbin": check.expression,
+            "conbin": handle("CHECK", domain.id, domain.checks.index(check)),
         }

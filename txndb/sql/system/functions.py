@@ -13,12 +13,10 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from txndb.errors import SqlError, sql_error
+from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.acl.lists import item_text
 from txndb.sql.catalog.descriptors import AclItem, IndexDesc, SchemaDesc, SequenceDesc, TableDesc, ViewDesc
-from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import CatalogNames, by_oid, quote_identifier, stored_type_name, type_is_visible
 from txndb.sql.catalog.readset import relations_of
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn, VirtualTable
@@ -32,17 +30,16 @@ from txndb.sql.system.objects import (
     check_definition,
     check_oid,
     constraint_definition,
+    default_text,
+    held_text,
     index_column,
     index_definition,
     indexes_of,
-    parenthesised,
-    without_parentheses,
 )
 from txndb.sql.system.partitions import bound_definition, family_functions
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.statistics import statistics_functions
 from txndb.sql.system.triggers import trigger_definition
-from txndb.sql.system.viewtext import definition
 from txndb.sql.types.builtin import CITEXT, CITEXTS
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import USER_TYPES, format_type
@@ -131,26 +128,11 @@ def _visible(context: CatalogContext, oid: int) -> bool:
 # --- definitions
 
 
-def _view_definition(context: CatalogContext, view: int | str, _pretty: bool = True) -> str | None:
+def _view_definition(context: CatalogContext, view: int | str, pretty: bool = False) -> str | None:
     found = by_oid(context, CatalogNames(context).oid_of("regclass", str(view)))
     if not isinstance(found, TableDesc | ViewDesc) or not found.query:
         return None
-    return definition(context.catalog, found, context.info.search_path)
-
-
-def shown(context: CatalogContext, expression: str) -> str:
-    """A kept expression, with the schemas that this session needs to read it."""
-    catalog, here = context.catalog, context.info.database_id
-    return Namespace(catalog, here).expression_for(
-        Namespace(catalog, here, context.info.search_path), expression
-    )
-
-
-def _shown_table(context: CatalogContext, table: TableDesc) -> TableDesc:
-    """With the expressions of its indexes and checks as they are `shown`."""
-    columns = [replace(c, generated=shown(context, c.generated)) if c.generated else c for c in table.columns]
-    checks = [replace(check, expression=shown(context, check.expression)) for check in table.checks]
-    return replace(table, columns=tuple(columns), checks=tuple(checks))
+    return f" {view_sql(context, found, bool(pretty))};"
 
 
 def _find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc] | None:
@@ -158,15 +140,14 @@ def _find_index(context: CatalogContext, oid: int) -> tuple[TableDesc, IndexDesc
     schema = context.catalog.schema(found[0], context.info.database_id) if found is not None else None
     if found is None or schema is None:
         return None
-    index = context.catalog.index(context.info.database_id, found[1], schema.id)
-    return index and (_shown_table(context, index[0]), index[1])
+    return context.catalog.index(context.info.database_id, found[1], schema.id)
 
 
 def _index_definition(context: CatalogContext, oid: int) -> str | None:
     found = _find_index(context, oid)
     if found is None:
         return None
-    return index_definition(*found, relations_by_oid(context)[oid][0], "public" in _path(context))
+    return index_definition(context, *found, relations_by_oid(context)[oid][0])
 
 
 def _index_part(context: CatalogContext, oid: int, column: int, pretty: bool) -> str | None:
@@ -176,9 +157,14 @@ def _index_part(context: CatalogContext, oid: int, column: int, pretty: bool) ->
     table, index = found
     if column == 0:
         schema = relations_by_oid(context)[oid][0]
-        return index_definition(table, index, "" if pretty and table_is_visible(context, oid) else schema)
-    text = index_column(table, index, column - 1) if 0 < column <= len(index.columns + index.include) else ""
-    return parenthesised(text) if pretty and text.startswith("(") else text
+        return index_definition(
+            context, table, index, "" if pretty and table_is_visible(context, oid) else schema, pretty
+        )
+    return (
+        index_column(context, table, index, column - 1, pretty)
+        if 0 < column <= len(index.columns + index.include)
+        else ""
+    )
 
 
 def _tables_by_constraint(context: CatalogContext) -> dict[int, TableDesc]:
@@ -207,10 +193,10 @@ def _constraint(context: CatalogContext, oid: int, pretty: bool = False) -> str 
 
     table = _tables_by_constraint(context).get(oid)
     if table is not None:
-        return constraint_definition(_shown_table(context, table), oid, find, pretty=pretty)
-    for known, _, check in domain_checks(context.catalog, context.info.database_id):
+        return constraint_definition(context, table, oid, find, pretty=pretty)
+    for known, domain, check in domain_checks(context.catalog, context.info.database_id):
         if known == oid:
-            return check_definition(shown(context, check.expression), valid=check.valid, pretty=pretty)
+            return check_definition(context, domain, check, pretty)
     return None
 
 
@@ -230,8 +216,34 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
 def _text_itself(env: Any, expression: str, relation: int, pretty: bool = False) -> str | None:
     if expression.startswith(BOUND_OF) and (oid := expression.removeprefix(BOUND_OF)).isdecimal():
         return bound_definition(env, int(oid))
-    expression = shown(env.session, expression)
-    return without_parentheses(expression) if pretty else expression
+    match = re.fullmatch(r"\{([A-Z]+) (\d{1,10}) (\d{1,10})\}", expression)
+    owner = match and by_oid(env.session, int(match[2]))
+    if match is None or owner is None:
+        return None if match else expression
+    try:
+        return _stored_expression(env.session, owner, match[1], int(match[3]), pretty)
+    except (LookupError, AttributeError):  # the object has changed since the handle was read
+        return None
+
+
+def _stored_expression(context: CatalogContext, owner: Any, kind: str, key: int, pretty: bool) -> str | None:
+    match kind:
+        case "DEFAULT":
+            return default_text(
+                context, owner, {column.position: column for column in owner.columns}[key], pretty
+            )
+        case "PREDICATE":
+            return held_text(context, owner, key, pretty)
+        case "INDEX":
+            positions = {index.id: index for index in owner.indexes}[key].columns
+            return ", ".join(
+                held_text(context, owner, at, pretty) for at in positions if owner.column_at(at).hidden
+            )
+        case "CHECK":
+            return definition_sql(context, owner.checks[key].expression, owner, pretty)
+    policy = {policy.id: policy for policy in owner.policies}[key]
+    definition = policy.using if kind == "USING" else policy.check
+    return definition and definition_sql(context, definition, owner, pretty)
 
 
 def _role_name(context: CatalogContext, oid: int) -> str:

@@ -10,29 +10,20 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
+from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, SequenceDesc, TableDesc, TypeDesc
-from txndb.sql.catalog.mentions import PUBLIC
 from txndb.sql.system.objects import (
     ACTION_NAMES,
-    check_columns,
     default_text,
     indexes_of,
     schema_name,
     schemas,
     sequence_type,
 )
-from txndb.sql.system.objects import parenthesised as in_parentheses
 from txndb.sql.system.relations import Relation, Row, View
-from txndb.sql.system.viewtext import definition
-from txndb.sql.types.core import (
-    USER_TYPES,
-    character_length,
-    find_type,
-    format_type,
-    numeric_precision_scale,
-    type_owner,
-)
+from txndb.sql.types.core import USER_TYPES, character_length, find_type, format_type, type_owner
 from txndb.sql.types.datetime.interval import fields_of
+from txndb.sql.types.numeric.decimals import numeric_precision_scale
 
 _BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
 _CHARACTER_OCTETS_MAX: Final = 1 << 30
@@ -92,7 +83,7 @@ def info_views(view: View) -> Iterator[Row]:
         }
         yield {
             **_view_row(
-                view, schema_name(view, found.schema_id), found.name, definition(view.catalog, found, PUBLIC)
+                view, schema_name(view, found.schema_id), found.name, f" {view_sql(view.context, found)};"
             ),
             **{column: "YES" if value else "NO" for column, value in able.items()},
             "check_option": dict(found.options).get("check_option", "none").upper(),
@@ -242,11 +233,11 @@ def info_columns(view: View) -> Iterator[Row]:
                     **_stored_type(view, column.type_oid, column.domain_id),
                     "column_default": None
                     if column.generated or column.identity
-                    else default_text(view, column),
+                    else default_text(view.context, table, column),
                     **_identity(view, column),
                     "is_nullable": "NO" if column.not_null else "YES",
                     "is_generated": "NEVER" if column.generated is None else "ALWAYS",
-                    "generation_expression": column.generated,
+                    "generation_expression": column.generated and default_text(view.context, table, column),
                     "is_updatable": "YES",
                 }
 
@@ -273,7 +264,7 @@ def _constraints(table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:
         if primary or (index.constraint and not index.operators):
             yield index.name, "PRIMARY KEY" if primary else "UNIQUE", _numbers(index)
     for check in table.checks:
-        yield check.name, "CHECK", check_columns(table, check.expression)
+        yield check.name, "CHECK", [at + 1 for at in check.expression.own_columns]
     for key in table.foreign_keys:
         yield key.name, "FOREIGN KEY", [position + 1 for position in key.columns]
     for column in table.columns:
@@ -359,7 +350,7 @@ def info_check_constraints(view: View) -> Iterator[Row]:
         for check in table.checks:
             yield {
                 **_constraint_row(view, table, check.name),
-                "check_clause": f"({in_parentheses(check.expression)})",
+                "check_clause": f"({definition_sql(view.context, check.expression, table)})",
             }
         for column in table.columns:
             if column.not_null and not column.hidden:

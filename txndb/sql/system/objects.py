@@ -7,18 +7,20 @@ A column's attnum is its position + 1: positions are never reused, so neither ar
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
-from itertools import accumulate
 from typing import Any, Final
 
+from txndb.sql.binder.printing import SqlRestorer, definition_sql
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import acl_of
+from txndb.sql.catalog.definitions import Definition
 from txndb.sql.catalog.descriptors import (
+    ALWAYS_NULL,
     FIRST_USER_ID,
     INDEX_METHODS,
     PUBLIC_SCHEMA_ID,
     ROOT_ROLE_ID,
+    CheckDesc,
     ColumnDesc,
     ForeignKeyDesc,
     IndexDesc,
@@ -29,20 +31,20 @@ from txndb.sql.catalog.descriptors import (
     ViewDesc,
 )
 from txndb.sql.catalog.inheritance import check_givers, index_above, parents_with_column
-from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID, quote_identifier
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.catalog.snapshot import Relation
-from txndb.sql.parse.tokens import tokenize
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.builtin import (
     INVERTED_CLASSES,
     OPERATOR_CLASS_BY_TYPE,
     TypeFacts,
     read_types,
 )
-from txndb.sql.system.relations import Row, View
+from txndb.sql.system.relations import Row, View, handle
 from txndb.sql.system.roles import acl_texts
-from txndb.sql.types.core import ROW_TYPES, USER_TYPES, format_type, type_by_oid, type_owner
+from txndb.sql.types.core import ROW_TYPES, format_type, type_by_oid
 
 PG_CLASS: Final = 1259
 PG_ATTRDEF: Final = 2604
@@ -56,7 +58,6 @@ SCHEMA_OIDS: Final = {"pg_catalog": PG_CATALOG_OID, "information_schema": INFORM
 
 _MADE_OIDS: Final = 1 << 31
 _DEFAULTS: Final = 3 << 30
-_CONSTANT: Final = re.compile(r"(?:'(?:[^']|'')*'|NULL|-[0-9.]+)\Z")
 ACTION_NAMES: Final = {
     "a": "NO ACTION",
     "r": "RESTRICT",
@@ -84,7 +85,6 @@ _EQUALITY: Final = {
     2950: 2972,
 }
 """Oids of `=` by type."""
-_CALL: Final = re.compile(r"[\w.]+\((?:[^()]|\([^()]*\))*\)\Z")
 _PLACES: Final = 2048
 _PLACE_MASK: Final = (1 << 30) - 1
 
@@ -264,11 +264,10 @@ def pg_attribute(view: View) -> Iterator[Row]:
                     column.position + 1,
                     *_declared(view, column),
                 )
-                has_default = default_text(view, column) is not None and not column.identity
                 yield {
                     **row,
                     "attnotnull": column.not_null,
-                    "atthasdef": has_default,
+                    "atthasdef": has_default(column),
                     "attislocal": column.local,
                     "attacl": acl_texts(view, column.acl or None),
                     "attinhcount": len(parents_with_column(view.catalog, table, column.name)),
@@ -292,7 +291,7 @@ def pg_attribute(view: View) -> Iterator[Row]:
             )
             yield {
                 **row,
-                "atthasdef": default_text(view, column) is not None,
+                "atthasdef": has_default(column),
                 "attacl": acl_texts(view, column.acl or None),
             }
     for sequence in view.catalog.sequences(view.info.database_id):
@@ -303,45 +302,33 @@ def pg_attribute(view: View) -> Iterator[Row]:
             yield {**row, "attnotnull": True}
 
 
-def default_text(view: View, column: ColumnDesc) -> str | None:
-    """A column's default as PostgreSQL writes it back: a constant that is not a plain number names its type.
+def has_default(column: ColumnDesc) -> bool:
+    """Whether pg_attrdef shows the column. DEFAULT NULL is no default, except where a length or precision applies."""
+    is_null = column.default is not None and column.default.tree == ALWAYS_NULL.tree and column.typmod < 0
+    return bool(column.generated or column.default) and not (column.identity or column.hidden or is_null)
 
-    DEFAULT NULL is none, except where a length or precision applies.
-    """
-    if column.generated is not None:
-        return column.generated
-    text = column.default
-    if text == "NULL" and column.typmod < 0:
+
+def default_text(
+    context: CatalogContext, table: object, column: ColumnDesc, pretty: bool = False
+) -> str | None:
+    """Return a column's default, or the expression that generates it."""
+    definition = column.generated or column.default
+    if definition is None or not has_default(column):
         return None
-    if text is None:
-        return None
-    catalog, here = view.catalog, view.info.database_id
-    public = Namespace(catalog, here)
-    if not _CONSTANT.match(text):
-        own = catalog.by_id(column.sequence_id) if column.sequence_id else None
-        path = (schema_name(view, own.schema_id), "public") if isinstance(own, SequenceDesc) else ("public",)
-        return Namespace(catalog, here, path).expression_for(public, text, ("regclass",))
-    if text[0] == "-":  # of the number's own type, which may not be the column's
-        bits = 64 if "." in text else (~int(text)).bit_length()
-        return f"'{text}'::{'integer' if bits < 32 else 'bigint' if bits < 64 else 'numeric'}"
-    stored = catalog.by_id(type_owner(column.type_oid)) if column.type_oid >= USER_TYPES else None
-    if not isinstance(stored, TypeDesc | TableDesc):
-        return f"{text}::{format_type(column.type_oid, -1)}"
-    name = public.spell("type", schema_name(view, stored.schema_id), stored.name)
-    return f"{text}::{name}{'[]' * (column.type_oid % 2)}"
+    text = definition_sql(context, definition, table, pretty)
+    return f"NULL::{format_type(column.type_oid, -1)}" if text == "NULL" else text
 
 
 def pg_attrdef(view: View) -> Iterator[Row]:
-    """Defaults: `adbin` is the expression's text, which pg_get_expr gives back."""
+    """List the defaults of columns."""
     for table in view.catalog.relations(view.info.database_id):
         for column in () if isinstance(table, SequenceDesc) else table.columns:
-            text = None if column.identity else default_text(view, column)
-            if text is not None and not column.hidden:
+            if has_default(column):
                 yield {
                     "oid": default_oid(table.id, column.position),
                     "adrelid": table.id,
                     "adnum": column.position + 1,
-                    "adbin": text,
+                    "adbin": handle("DEFAULT", table.id, column.position),
                 }
 
 
@@ -367,11 +354,10 @@ def pg_index(view: View) -> Iterator[Row]:
                 "indkey": [
                     0 if table.column_at(p).hidden else p + 1 for p in (*index.columns, *index.include)
                 ],
-                "indexprs": ", ".join(
-                    table.column_at(p).generated or "" for p in index.columns if table.column_at(p).hidden
-                )
-                or None,
-                "indpred": None if index.where < 0 else table.column_at(index.where).generated,
+                "indexprs": handle("INDEX", table.id, index.id)
+                if any(table.column_at(p).hidden for p in index.columns)
+                else None,
+                "indpred": None if index.where < 0 else handle("PREDICATE", table.id, index.where),
                 "indcollation": [facts[t].collation for t in types],
                 "indclass": [INVERTED_CLASSES[name][0] for name in index.classes]
                 or [OPERATOR_CLASS_BY_TYPE.get(t, 0) for t in types],
@@ -382,12 +368,14 @@ def pg_index(view: View) -> Iterator[Row]:
             }
 
 
-def index_definition(table: TableDesc, index: IndexDesc, schema: str, sees_public: bool = True) -> str:
+def index_definition(
+    context: CatalogContext, table: TableDesc, index: IndexDesc, schema: str, pretty: bool = False
+) -> str:
     """CREATE INDEX as pg_get_indexdef spells it."""
     unique = "UNIQUE " if index.unique or (index.deferral and not index.operators) else ""
     keys = ", ".join(
-        index_column(table, index, at)
-        + _class(index, at, sees_public)
+        index_column(context, table, index, at, pretty)
+        + _class(index, at, "public" in context.info.search_path)
         + (" DESC" if down else "")
         + _nulls(index, at)
         for at, down in enumerate(index.descending)
@@ -397,8 +385,7 @@ def index_definition(table: TableDesc, index: IndexDesc, schema: str, sees_publi
         names = ", ".join(quote_identifier(table.column_at(p).name) for p in index.include)
         distinct = f" INCLUDE ({names}){distinct}"
     if index.where >= 0:
-        where = table.column_at(index.where).generated or ""
-        distinct += f" WHERE {where if where.isidentifier() else parenthesised(where)}"
+        distinct += f" WHERE {held_text(context, table, index.where, pretty)}"
     prefix = f"{quote_identifier(schema)}." if schema else ""
     on = "ONLY " * bool(table.strategy) + prefix + quote_identifier(table.name)
     return (
@@ -422,17 +409,28 @@ def _nulls(index: IndexDesc, at: int) -> str:
     return " NULLS LAST" if index.descending[at] else " NULLS FIRST"
 
 
-def index_column(table: TableDesc, index: IndexDesc, at: int) -> str:
-    """The quoted name of an index's column, or its expression."""
+def held_text(context: CatalogContext, table: TableDesc, position: int, pretty: bool = False) -> str:
+    """Return the index expression or predicate that a hidden column holds."""
+    return definition_sql(context, table.column_at(position).generated or ALWAYS_NULL, table, pretty)
+
+
+def element_text(
+    context: CatalogContext, table: TableDesc, expression: Definition, pretty: bool = False
+) -> str:
+    """Return an expression as an element of an index or of a partition key."""
+    if expression.tree is None:
+        return f"({expression.text})"
+    return deparse_element(SqlRestorer(context, table).syntax(expression), pretty=pretty)
+
+
+def index_column(
+    context: CatalogContext, table: TableDesc, index: IndexDesc, at: int, pretty: bool = False
+) -> str:
+    """Return the quoted name of an index's column, or its expression."""
     column = table.column_at((*index.columns, *index.include)[at])
     if column.generated is None or not column.hidden:
         return quote_identifier(column.name)
-    return as_element(column.generated)
-
-
-def as_element(expression: str) -> str:
-    """An expression as a part of an index or of a partition key."""
-    return expression if _CALL.match(expression) else f"({expression})"
+    return element_text(context, table, column.generated, pretty)
 
 
 def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Any]:
@@ -478,11 +476,11 @@ def pg_constraint(view: View) -> Iterator[Row]:
                 "conname": check.name,
                 "contype": "c",
                 "convalidated": check.valid,
-                "conkey": check_columns(table, check.expression),
+                "conkey": [at + 1 for at in check.expression.own_columns],
                 "conislocal": check.local,
                 "connoinherit": check.no_inherit,
                 "coninhcount": len(check_givers(view.catalog, table, check.name)),
-                "conbin": check.expression,
+                "conbin": handle("CHECK", table.id, place),
             }
         for key in table.foreign_keys:
             yield {**shared, **_foreign_key(view, key), **_copy_of(key.parent_id, table)}
@@ -532,14 +530,13 @@ def key_definition(key: ForeignKeyDesc, table: TableDesc, parent: TableDesc, sch
     return text + _DEFERRAL[key.deferral] + ("" if key.valid else " NOT VALID")
 
 
-def check_columns(table: TableDesc, expression: str) -> list[int]:
-    """The attnums of the columns a CHECK names."""
-    names = {token.value for token in tokenize(expression)}
-    return [c.position + 1 for c in table.columns if c.name in names]
-
-
 def constraint_definition(
-    table: TableDesc, oid: int, find: Callable[[int], tuple[TableDesc, str]], *, pretty: bool = False
+    context: CatalogContext,
+    table: TableDesc,
+    oid: int,
+    find: Callable[[int], tuple[TableDesc, str]],
+    *,
+    pretty: bool = False,
 ) -> str | None:
     """A constraint of the table as pg_get_constraintdef spells it; `pretty` spares parentheses. `find` finds another
     table by id, with the schema to name it by."""
@@ -548,9 +545,9 @@ def constraint_definition(
             return key_definition(key, table, *find(key.table_id))
     for index, primary in indexes_of(table):
         if index.id == oid and index.operators:
-            return _exclusion_definition(table, index)
+            return _exclusion_definition(context, table, index)
         if index.id == oid and (primary or index.constraint):
-            keys = ", ".join(index_column(table, index, at) for at in range(len(index.columns)))
+            keys = ", ".join(index_column(context, table, index, at) for at in range(len(index.columns)))
             kind = (
                 "PRIMARY KEY"
                 if primary
@@ -561,89 +558,28 @@ def constraint_definition(
             return f"{kind} ({keys}){_DEFERRAL[index.deferral]}"
     for place, check in enumerate(table.checks):
         if check_oid(table, place) == oid:
-            return check_definition(
-                check.expression, valid=check.valid, pretty=pretty, alone=check.no_inherit
-            )
+            return check_definition(context, table, check, pretty)
     return None
 
 
-def _exclusion_definition(table: TableDesc, index: IndexDesc) -> str:
-    keys = ", ".join(f"{index_column(table, index, at)} WITH {one}" for at, one in enumerate(index.operators))
+def _exclusion_definition(context: CatalogContext, table: TableDesc, index: IndexDesc) -> str:
+    keys = ", ".join(
+        f"{index_column(context, table, index, at)} WITH {one}" for at, one in enumerate(index.operators)
+    )
     text = f"EXCLUDE USING {index.method} ({keys})"
     if index.include:
         text += f" INCLUDE ({', '.join(quote_identifier(table.column_at(p).name) for p in index.include)})"
     if index.where >= 0:
-        text += f" WHERE ({table.column_at(index.where).generated})"
+        text += f" WHERE ({held_text(context, table, index.where)})"
     return text + _DEFERRAL[index.deferral]
 
 
-def check_definition(expression: str, *, valid: bool, pretty: bool, alone: bool = False) -> str:
-    """A CHECK as pg_get_constraintdef spells it."""
-    expression = parenthesised(expression)
-    return (
-        (f"CHECK {expression}" if pretty else f"CHECK ({expression})")
-        + " NO INHERIT" * alone
-        + " NOT VALID" * (not valid)
-    )
-
-
-def parenthesised(expression: str) -> str:
-    """The expression within one pair of parentheses."""
-    return f"({without_parentheses(expression)})"
-
-
-def without_parentheses(expression: str) -> str:
-    """The expression without parentheses or comments around all of it."""
-    tokens = tokenize(expression)[:-1]
-    while len(tokens) > 2 and all(accumulate((t.kind == "LPAR") - (t.kind == "RPAR") for t in tokens[:-1])):
-        tokens = tokens[1:-1]
-    return expression[tokens[0].start : tokens[-1].end] if tokens else expression
-
-
-def parts_of_tables(view: View) -> Iterator[Row]:
-    """Rows of pg_depend: a SERIAL column owns its sequence; indexes and constraints depend on their columns."""
-    for sequence in view.catalog.sequences(view.info.database_id):
-        if sequence.owner_table_id:
-            owner, position = sequence.owner_table_id, sequence.owner_position
-            table = view.catalog.by_id(owner)
-            columns = table.columns if isinstance(table, TableDesc) else ()
-            identity = any(column.identity for column in columns if column.sequence_id == sequence.id)
-            yield depends((PG_CLASS, sequence.id), (PG_CLASS, owner, position + 1), "i" if identity else "a")
-    for table in view.catalog.tables(view.info.database_id):
-        for index, primary in indexes_of(table):
-            constraint = primary or index.constraint
-            if constraint:
-                yield depends((PG_CLASS, index.id), (PG_CONSTRAINT, index.id, 0), "i")
-            depending = (PG_CONSTRAINT if constraint else PG_CLASS, index.id)
-            for position in index.columns:
-                yield depends(depending, (PG_CLASS, table.id, position + 1), "a")
-        for place, check in enumerate(table.checks):
-            for number in check_columns(table, check.expression):
-                yield depends((PG_CONSTRAINT, check_oid(table, place)), (PG_CLASS, table.id, number), "a")
-        for parent_id in table.parent_ids:
-            yield depends((PG_CLASS, table.id), (PG_CLASS, parent_id, 0), "a" if table.bound else "n")
-        for reference in table.foreign_keys:
-            for position in reference.columns:
-                yield depends((PG_CONSTRAINT, reference.id), (PG_CLASS, table.id, position + 1), "a")
-            for position in reference.referenced:
-                on = (PG_CLASS, reference.table_id, position + 1)
-                yield depends((PG_CONSTRAINT, reference.id), on, "n")
-            parent = view.catalog.by_id(reference.table_id)
-            needed = parent.referenced_index(reference.referenced) if isinstance(parent, TableDesc) else None
-            if needed is not None:
-                yield depends((PG_CONSTRAINT, reference.id), (PG_CLASS, needed.id, 0), "n")
-
-
-def depends(depending: tuple[int, int], on: tuple[int, int, int], kind: str) -> Row:
-    """A row of pg_depend."""
-    return {
-        "classid": depending[0],
-        "objid": depending[1],
-        "refclassid": on[0],
-        "refobjid": on[1],
-        "refobjsubid": on[2],
-        "deptype": kind,
-    }
+def check_definition(
+    context: CatalogContext, owner: TableDesc | TypeDesc, check: CheckDesc, pretty: bool
+) -> str:
+    """Return a CHECK as pg_get_constraintdef spells it."""
+    expression = definition_sql(context, check.expression, owner, pretty)
+    return f"CHECK ({expression}){' NO INHERIT' * check.no_inherit}{' NOT VALID' * (not check.valid)}"
 
 
 def pg_sequence(view: View) -> Iterator[Row]:

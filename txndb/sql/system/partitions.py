@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc
 from txndb.sql.catalog.inheritance import ancestors_of, children_of, index_above, parents_of, shown_columns
-from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.partition_bounds import datum_value, division_of, key_types
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction, VirtualColumn
 from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, read_types
-from txndb.sql.system.objects import as_element
+from txndb.sql.system.objects import element_text
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types import format_text
 from txndb.sql.types.core import SqlType
@@ -52,17 +52,15 @@ def pg_partitioned_table(view: View) -> Iterator[Row]:
                 ],
                 "partclass": [OPERATOR_CLASS_BY_TYPE.get(part.type_oid, 0) for part in key],
                 "partcollation": [read_types()[part.type_oid].collation for part in key],
-                "partexprs": ", ".join(part.expression for part in key if not part.column) or None,
+                "partexprs": ", ".join(
+                    definition_sql(view.context, part.expression, table) for part in key if not part.column
+                )
+                or None,
             }
 
 
 def _key_texts(context: CatalogContext, table: TableDesc) -> list[str]:
-    catalog, info = context.catalog, context.info
-    public, own = Namespace(catalog, info.database_id), Namespace(catalog, info.database_id, info.search_path)
-    return [
-        part.expression if part.column else as_element(public.expression_for(own, part.expression))
-        for part in table.partition_key
-    ]
+    return [element_text(context, table, part.expression) for part in table.partition_key]
 
 
 def _key_definition(context: CatalogContext, oid: int) -> str | None:

@@ -22,7 +22,7 @@ import msgspec
 from txndb.errors import InternalError
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import SessionInfo, VirtualColumn, VirtualTable
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualColumn, VirtualTable
 from txndb.sql.types.core import SqlType, all_types, type_by_oid
 
 _DATA: Final = Path(__file__).with_name("relations.tables")
@@ -46,6 +46,10 @@ class View(msgspec.Struct, frozen=True, eq=False):
     catalog: Catalog
     info: SessionInfo
     relations: tuple[Relation, ...]
+
+    @property
+    def context(self) -> CatalogContext:
+        return CatalogContext(self.catalog, self.info)
 
 
 Row = Mapping[str, Any]
@@ -133,3 +137,8 @@ def virtual_table(
         return made  # type: ignore[no-any-return]
 
     return VirtualTable(relation.name, relation.schema, columns, rows, relation.oid)
+
+
+def handle(kind: str, object_id: int, key: int) -> str:
+    """Return the value of a pg_node_tree column. It says where the tree is stored, and pg_get_expr prints that."""
+    return f"{{{kind} {object_id} {key}}}"

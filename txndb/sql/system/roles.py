@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import LETTERS, item_text
 from txndb.sql.catalog.descriptors import (
@@ -15,7 +16,7 @@ from txndb.sql.catalog.descriptors import (
     DatabaseDesc,
     RoleDesc,
 )
-from txndb.sql.system.relations import Maker, Row, View
+from txndb.sql.system.relations import Maker, Row, View, handle
 
 PG_POLICY: Final = 3256
 _HIDDEN: Final = "********"
@@ -119,8 +120,8 @@ def pg_policy(view: View) -> Iterator[Row]:
                 "polcmd": LETTERS.get(policy.command, "*"),
                 "polpermissive": policy.permissive,
                 "polroles": list(policy.role_ids),
-                "polqual": policy.using,
-                "polwithcheck": policy.check,
+                "polqual": policy.using and handle("USING", table.id, policy.id),
+                "polwithcheck": policy.check and handle("WITHCHECK", table.id, policy.id),
             }
 
 
@@ -136,8 +137,8 @@ def pg_policies(view: View) -> Iterator[Row]:
                     {"public" if i == PUBLIC else role_name(view.catalog, i) for i in policy.role_ids}
                 ),
                 "cmd": policy.command,
-                "qual": policy.using,
-                "with_check": policy.check,
+                "qual": policy.using and definition_sql(view.context, policy.using, table),
+                "with_check": policy.check and definition_sql(view.context, policy.check, table),
             }
 
 

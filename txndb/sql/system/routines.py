@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from txndb.sql.catalog.descriptors import ArgumentDesc, Callee, FunctionDesc
-from txndb.sql.catalog.mentions import Namespace
+from txndb.sql.binder.printing import body_statements, definition_sql
+from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, FunctionDesc
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.signatures import argument_oid, argument_type, qualified
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
-from txndb.sql.parse import parse
 from txndb.sql.system.builtin import LANGUAGES, Builtins
 from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Row, View
@@ -31,7 +29,7 @@ def stored_procs(view: View) -> Iterator[Row]:
     oid = partial(argument_oid, view.catalog)
     for f in view.catalog.functions(view.info.database_id):
         has_modes = any(a.mode != "i" for a in f.arguments)
-        defaults = [a.default for a in f.arguments if a.default is not None]
+        defaults = [_default(view.context, a) for a in f.arguments if a.default is not None]
         yield {
             "oid": f.id,
             "proname": f.name,
@@ -58,7 +56,7 @@ def stored_procs(view: View) -> Iterator[Row]:
             "proargnames": [a.name for a in f.arguments] if any(a.name for a in f.arguments) else None,
             "proargdefaults": ", ".join(defaults) or None,
             "prosrc": "" if f.form else f.body,
-            "prosqlbody": f.body if f.form else None,
+            "prosqlbody": _standard_body(view.context, f),
             "proconfig": [f"{name}={value}" for name, value in f.settings] or None,
         }
 
@@ -141,19 +139,11 @@ def info_parameters(view: View) -> Iterator[Row]:
                 "parameter_mode": _MODES[argument.mode.replace("v", "i")],
                 "is_result": "NO",
                 "parameter_name": argument.name or None,
-                "parameter_default": argument.default,
+                "parameter_default": argument.default and _default(view.context, argument),
             }
 
 
 # --- definitions
-
-
-def for_reader(context: CatalogContext, expression: str) -> str:
-    """A kept expression with the names that the session's search path needs."""
-    catalog, here = context.catalog, context.info.database_id
-    return Namespace(catalog, here).expression_for(
-        Namespace(catalog, here, context.info.search_path), expression
-    )
 
 
 def _named(context: CatalogContext, argument: ArgumentDesc) -> str:
@@ -175,10 +165,10 @@ def _arguments(context: CatalogContext, function: FunctionDesc, *, defaults: boo
 
 
 def _default(context: CatalogContext, argument: ArgumentDesc) -> str:
-    text = argument.default or ""
-    if re.fullmatch("NULL|'(?:[^']|'')*'", text) and type_by_oid(argument.type_oid).category != "P":
-        return f"{text}::{argument_type(context.catalog, argument, context.info.search_path)}"
-    return for_reader(context, text)
+    text = definition_sql(context, argument.default or ALWAYS_NULL)
+    if text == "NULL" and type_by_oid(argument.type_oid).category != "P":
+        return f"NULL::{argument_type(context.catalog, argument, context.info.search_path)}"
+    return text
 
 
 def _result(context: CatalogContext, function: FunctionDesc) -> str | None:
@@ -190,14 +180,7 @@ def _result(context: CatalogContext, function: FunctionDesc) -> str | None:
 def _standard_body(context: CatalogContext, function: FunctionDesc) -> str | None:
     if not function.form:
         return None
-    catalog, here = context.catalog, function.database_id
-    own, reader = (
-        Namespace(catalog, here, function.search_path, function.uses),
-        Namespace(catalog, here, context.info.search_path),
-    )
-    texts = [
-        own.statement_for(reader, function.body[node.pos - 1 : node.end]) for node in parse(function.body)
-    ]
+    texts = body_statements(context, function)
     if function.form == "RETURN":
         return "RETURN" + texts[0].removeprefix("SELECT")
     return "BEGIN ATOMIC\n" + "".join(f" {text};\n" for text in texts) + "END"

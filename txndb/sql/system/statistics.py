@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from txndb.sql.catalog.descriptors import StatisticsDesc
+from txndb.sql.binder.printing import SqlRestorer
+from txndb.sql.catalog.descriptors import StatisticsDesc, TableDesc
 from txndb.sql.catalog.inheritance import shown_columns
-from txndb.sql.catalog.mentions import Namespace
 from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.virtual import CatalogContext, CatalogFunction
-from txndb.sql.parse import ast, parse_one
+from txndb.sql.parse import ast
+from txndb.sql.parse.deparse import deparse_element
 from txndb.sql.system.relations import Row, View
 
 PG_STATISTIC_EXT: Final = 3381
@@ -23,8 +24,7 @@ def pg_statistic_ext(view: View) -> Iterator[Row]:
     """Statistics objects."""
     for table in view.catalog.tables(view.info.database_id):
         for one in table.statistics:
-            query: Any = parse_one(f"SELECT {_listed(one)}")
-            exprs = [target.expr for target in query.body.targets]
+            exprs = _listed(view.context, table, one)
             keys = [
                 shown_columns(table)[e.parts[-1]].position + 1 for e in exprs if isinstance(e, ast.ColumnRef)
             ]
@@ -41,8 +41,8 @@ def pg_statistic_ext(view: View) -> Iterator[Row]:
             }
 
 
-def _listed(one: StatisticsDesc) -> str:
-    return one.expression[len("ROW(") : -1]
+def _listed(context: CatalogContext, table: TableDesc, one: StatisticsDesc) -> tuple[ast.Expr, ...]:
+    return SqlRestorer(context, table).syntax(one.expression).items if one.expression.tree else ()
 
 
 def _definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
@@ -50,9 +50,7 @@ def _definition(whole: bool, context: CatalogContext, oid: int) -> str | None:
     for table in catalog.tables(here):
         for one in table.statistics:
             if one.id == oid:
-                listed = Namespace(catalog, here).expression_for(
-                    Namespace(catalog, here, context.info.search_path), _listed(one)
-                )
+                listed = ", ".join(deparse_element(e, pretty=True) for e in _listed(context, table, one))
                 name = ".".join(map(quote_identifier, (catalog.descriptors[table.schema_id].name, one.name)))
                 kinds = f" ({', '.join(one.kinds)})" if one.kinds else ""
                 source = qualified(catalog, table, context.info.search_path)

@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, cast
 
+from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, TriggerDesc, ViewDesc
 from txndb.sql.catalog.signatures import qualified
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.objects import schema_name
 from txndb.sql.system.relations import Row, View
-from txndb.sql.system.routines import for_reader
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 _BITS: Final = {
@@ -54,7 +54,7 @@ def pg_trigger(view: View) -> Iterator[Row]:
             "tgnargs": len(t.arguments),
             "tgattr": [position + 1 for position in t.columns],
             "tgargs": b"".join(argument.encode() + b"\0" for argument in t.arguments),
-            "tgqual": t.when,
+            "tgqual": t.when and definition_sql(view.context, t.when, owner),
             "tgoldtable": t.old_table or None,
             "tgnewtable": t.new_table or None,
         }
@@ -84,7 +84,7 @@ def info_triggers(view: View) -> Iterator[Row]:
                 "event_manipulation": event,
                 "event_object_table": owner.name,
                 "action_order": order[kind],
-                "action_condition": t.when and f"({t.when})",
+                "action_condition": t.when and definition_sql(view.context, t.when, owner),
                 "action_statement": _action(view.catalog, t, ("public",)),
                 "action_orientation": "ROW" if t.for_each_row else "STATEMENT",
                 "action_timing": _timing(t),
@@ -113,7 +113,7 @@ def trigger_definition(context: CatalogContext, oid: int, pretty: bool = False) 
         _DEFERRALS[t.deferral] * t.constraint,
         *(["REFERENCING", *tables] if tables else ()),
         f"FOR EACH {'ROW' if t.for_each_row else 'STATEMENT'}",
-        t.when and f"WHEN ({for_reader(context, t.when)})",
+        t.when and f"WHEN ({definition_sql(context, t.when, owner, pretty)})",
         _action(context.catalog, t, path),
     )
     return " ".join(filter(None, parts))

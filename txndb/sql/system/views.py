@@ -6,17 +6,16 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from txndb.sql.binder.printing import view_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
 from txndb.sql.catalog.descriptors import EXTENSIONS, PUBLIC_SCHEMA_ID, ROOT_ROLE_ID
-from txndb.sql.catalog.mentions import PUBLIC
 from txndb.sql.system.objects import (
     index_definition,
     indexes_of,
     schema_name,
 )
 from txndb.sql.system.relations import Row, View
-from txndb.sql.system.viewtext import definition
 
 FIRST_EXTENSION: Final = 16_400
 """pg_dump takes those below 16,384 for part of every database."""
@@ -55,7 +54,7 @@ def pg_views(view: View) -> Iterator[Row]:
             "schemaname": schema_name(view, found.schema_id),
             "viewname": found.name,
             "viewowner": role_name(view.catalog, found.owner_id),
-            "definition": definition(view.catalog, found, PUBLIC),
+            "definition": f" {view_sql(view.context, found)};",
         }
 
 
@@ -69,7 +68,7 @@ def pg_matviews(view: View) -> Iterator[Row]:
                 "matviewowner": role_name(view.catalog, table.owner_id),
                 "hasindexes": bool(table.indexes),
                 "ispopulated": table.populated,
-                "definition": definition(view.catalog, table, PUBLIC),
+                "definition": f" {view_sql(view.context, table)};",
             }
 
 
@@ -82,7 +81,7 @@ def pg_indexes(view: View) -> Iterator[Row]:
                 "schemaname": schema,
                 "tablename": table.name,
                 "indexname": index.name,
-                "indexdef": index_definition(table, index, schema),
+                "indexdef": index_definition(view.context, table, index, schema),
             }
 
 

@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.dependencies import definitions_in, referenced_ids
 from txndb.sql.catalog.descriptors import (
     Descriptor,
     FunctionDesc,
@@ -22,10 +24,10 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.snapshot import Catalog
 
-NOT_FOR_THE_PAST: Final = ""
+NOT_FOR_THE_PAST: Final = Definition(None)
 """Replaces a policy's condition, whose historical tables and functions might admit a role that is now excluded."""
 _RIGHTS: Final = ("owner_id", "acl", "public_owner_id", "public_acl", "row_security", "forces_row_security")
-_DEFINING: Final = ("owner_id", "query", "options", "body", "security", "settings")
+_DEFINING: Final = ("owner_id", "options", "security", "settings")
 
 
 def with_rights_of(today: Catalog, past: Catalog) -> Catalog:
@@ -60,13 +62,19 @@ def _closed(past: Catalog, today: Catalog) -> set[int]:
 def _is_outdated(was: Descriptor, now: Descriptor | None) -> bool:
     if isinstance(was, TableDesc):
         return now is None
-    return any(getattr(was, field, 0) != getattr(now, field, 0) for field in _DEFINING)
+    return _source(was) != _source(now) or any(getattr(was, f, 0) != getattr(now, f, 0) for f in _DEFINING)
+
+
+def _source(found: Descriptor | None) -> object:
+    """Return the query of a view or the body of a function, whether it has been migrated or not."""
+    definition = getattr(found, "query", None) or getattr(found, "sql_body", None)
+    return definition.tree if definition else getattr(found, "body", None)
 
 
 def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | FunctionDesc) -> bool:
     """Return whether `above` may use `below`. A quoted body is searched by word, and with EXECUTE may use anything."""
     if isinstance(above, ViewDesc) or above.form or above.aggregate or above.database_id != below.database_id:
-        return below.id in above.uses
+        return below.id in referenced_ids(above)
     word = re.escape(below.name.replace('"', '""'))
     return re.search(rf"(?<!\w)(?:{word}|execute)(?!\w)", above.body, re.IGNORECASE) is not None
 
@@ -91,7 +99,11 @@ def _as_today(was: Descriptor, today: Catalog, closed: set[int]) -> Descriptor:
 def _policy(policy: PolicyDesc, was: TableDesc, now: TableDesc, today: Catalog) -> PolicyDesc:
     places = {column.name: column.position for column in now.columns}
     same_columns = all(places.get(column.name, column.position) == column.position for column in was.columns)
-    of_its_row = all(isinstance(today.descriptors.get(used), TypeDesc) for used in policy.uses)
+    used = {one.object_id for definition in definitions_in(policy) for one in definition.references} - {0}
+    same_columns &= {p for one in definitions_in(policy) for p in one.own_columns} <= {
+        c.position for c in was.columns
+    }
+    of_its_row = all(isinstance(today.descriptors.get(one), TypeDesc) for one in used)
     if policy.using is None or (same_columns and of_its_row):
         return policy
     return replace(policy, using=NOT_FOR_THE_PAST)

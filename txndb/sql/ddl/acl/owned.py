@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.sql.catalog.acl.checker import as_in
 from txndb.sql.catalog.acl.lists import Owned, revoked, with_lists, with_owner
+from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
     DATABASE_OWNER_ID,
@@ -19,7 +20,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.ddl.acl.grants import grant_options, with_default
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.drop import drop_together
+from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.owners import hand_over, store_rights
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse.acltree import ChangeOwned
@@ -48,7 +49,9 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
             hand_over(c, found, heir)
         return "REASSIGN OWNED"
     store_rights(c, [with_owner(one, DATABASE_OWNER_ID) for one in own if one.id == PUBLIC_SCHEMA_ID])
-    drop_together(c, [one for one in own if getattr(one, "database_id", 0)], cascade=node.cascade)
+    await drop_objects(
+        c, [Address(one.id) for one in own if getattr(one, "database_id", 0)], cascade=node.cascade
+    )
     store_rights(c, [left for found in _everything(c) if (left := _without(c, found, ids)) != found])
     return "DROP OWNED"
 

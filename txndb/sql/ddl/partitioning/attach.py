@@ -23,11 +23,11 @@ from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.backfill import each_row
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import row_binder
 from txndb.sql.ddl.foreign_keys import in_temporary_schema, referring, test_rows
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.partitioning.keys import bound_of
 from txndb.sql.ddl.partitioning.merge_attributes import must_fit, with_handed_checks
-from txndb.sql.ddl.stored import check_binder
 from txndb.sql.executor.codegen import Codegen, Row, batch_filter
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
@@ -80,7 +80,7 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
     if in_temporary_schema(c, parent) != in_temporary_schema(c, child):
         code = "42809" if values or in_temporary_schema(c, parent) else "0A000"
         raise sql_error(code, "a table and its parent must both be temporary, or neither")
-    must_fit(child, parent)
+    must_fit(c, child, parent)
     child = replace(child, parent_ids=(*child.parent_ids, parent.id))
     if values is None:
         c.apply([child, replace(parent, child_ids=tuple(sorted((*parent.child_ids, child.id))))])
@@ -100,7 +100,7 @@ async def _link(c: DdlContext, parent: TableDesc, child: TableDesc, values: ForV
 
 async def _test_bounds(c: DdlContext, table: TableDesc) -> None:
     gen = Codegen({column.position: column.position for column in table.columns}, 0)
-    within = batch_filter(gen, (partition_condition(check_binder(c, table), table),))
+    within = batch_filter(gen, (partition_condition(row_binder(c.statement(), table), table),))
 
     async def look(rows: list[Row]) -> None:
         if len(await c.x.call(within, rows)) < len(rows):

@@ -8,19 +8,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.definitions import parse_expression
-from txndb.sql.binder.deparse import deparse
 from txndb.sql.binder.dml import bind_default
 from txndb.sql.binder.expressions import start_of
 from txndb.sql.catalog.descriptors import ColumnDesc, Datum, KeyPart, PartitionBound, TableDesc
 from txndb.sql.catalog.inheritance import table_of
-from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.catalog.partition_bounds import datum_of, division_of
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import bind_index_expression, define_over
 from txndb.sql.ddl.foreign_keys import SYSTEM_COLUMNS
-from txndb.sql.ddl.stored import bind_index_expression, check_binder, written_out
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.parse import ast
+from txndb.sql.parse.deparse import deparse
 from txndb.sql.parse.partitiontree import ForValues, PartitionBy
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Col, columns_of, walk
@@ -48,7 +46,7 @@ def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strate
     expr, what = element.expr, "partition key expressions"
     if any(isinstance(n, ast.ColumnRef) and n.parts[-1] in SYSTEM_COLUMNS for n in nodes_in(expr)):
         raise sql_error("42P17", "cannot use system column in partition key", position=element.pos)
-    bound = bind_index_expression(c, table, expr, what)
+    bound = bind_index_expression(c.statement(), table, expr, what)
     type_, used = bound.type, [table.column_at(position) for position in columns_of(bound)]
     if not used or any(column.generated is not None for column in used):
         raise sql_error("42P17", "a partition key cannot be constant, or use a generated column")
@@ -66,16 +64,19 @@ def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strate
         raise FeatureNotSupportedError(
             f"partitioning by {strategy} of {type_} is not supported", position=element.pos
         )
-    if isinstance(bound, Col):
-        return KeyPart(quote_identifier(bound.name), type_.oid, type_.typmod, bound.name)
-    binder = check_binder(c, table, what)
-    return KeyPart(written_out(binder.st, deparse(expr), binder.bind_known), type_.oid, type_.typmod)
+    column = bound.name if isinstance(bound, Col) else ""
+    return KeyPart(
+        define_over(c.statement(), table, expr, what),
+        type_.oid,
+        type_.typmod,
+        column,
+        "" if column else deparse(expr),
+    )
 
 
 def key_columns(table: TableDesc) -> set[str]:
     """Those that its partition key uses."""
-    nodes = nodes_in(tuple(parse_expression(part.expression) for part in table.partition_key))
-    return {node.parts[-1] for node in nodes if isinstance(node, ast.ColumnRef)}
+    return {table.column_at(at).name for part in table.partition_key for at in part.expression.own_columns}
 
 
 async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues) -> PartitionBound:
@@ -129,7 +130,7 @@ async def _datum(c: DdlContext, parent: TableDesc, part: KeyPart, expr: ast.Expr
     for node in nodes_in(expr):
         if isinstance(node, ast.ColumnRef):
             raise FeatureNotSupportedError("a partition's bound cannot name a column", position=node.pos)
-    column = parent.column(part.column) or ColumnDesc(0, part.expression, part.type_oid, part.typmod)
+    column = parent.column(part.column) or ColumnDesc(0, part.label, part.type_oid, part.typmod)
     bound = bind_default(c.statement(), column, expr)
     (value,) = await c.x.call(row_tuple(Codegen({}, 0), (bound,)), ())
     return datum_of(type_by_oid(part.type_oid), value)

@@ -7,25 +7,17 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from txndb.errors import sql_error
-from txndb.sql.binder.definitions import parse_expression
-from txndb.sql.binder.deparse import quote_literal
-from txndb.sql.binder.dml import next_value_text
-from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, SequenceDesc, TableDesc
+from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import handed_checks, shown_columns
-from txndb.sql.catalog.names import quote_identifier
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import define_check, draft_of, syntax_of
 
 
-def handed_column(c: DdlContext, column: ColumnDesc) -> ColumnDesc:
-    """As a child gets it: it draws from the sequence of a SERIAL, and has no identity."""
-    default = None if column.identity else column.default
-    own = c.catalog.by_id(column.sequence_id) if column.sequence_id else None
-    if isinstance(own, SequenceDesc) and default == next_value_text(own.name):
-        name = ".".join(map(quote_identifier, (c.catalog.descriptors[own.schema_id].name, own.name)))
-        default = f"nextval({quote_literal(name)}::regclass)"
-    return replace(
-        column, default=default, missing=None, sequence_id=0, identity="", comment="", local=False, acl=()
-    )
+def handed_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> ColumnDesc:
+    """Return a column as a child inherits it. It draws from the sequence of a SERIAL, and has no identity."""
+    default = None if column.identity else draft_of(c.catalog, column.default, parent)
+    column = replace(column, default=default, generated=draft_of(c.catalog, column.generated, parent))
+    return replace(column, missing=None, sequence_id=0, identity="", comment="", local=False, acl=())
 
 
 def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
@@ -34,18 +26,15 @@ def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
         raise sql_error("42804", f'column "{one.name}" has a type conflict')
 
 
-def same_text(one: str | None, other: str | None) -> bool:
-    """Whether two kept expressions are written alike."""
-    return one == other or bool(one and other and parse_expression(one) == parse_expression(other))
-
-
 def merged_columns(
     c: DdlContext, parents: Sequence[TableDesc], own: Sequence[ColumnDesc]
 ) -> list[ColumnDesc]:
     """Those of a new table: the parents' first."""
     made: dict[str, ColumnDesc] = {}
     decided = {column.name for column in own if column.default is not None}
-    for column in [handed_column(c, one) for parent in parents for one in shown_columns(parent).values()]:
+    for column in [
+        handed_column(c, parent, one) for parent in parents for one in shown_columns(parent).values()
+    ]:
         name, known = column.name, made.setdefault(column.name, column)
         if known is column:
             continue
@@ -54,7 +43,7 @@ def merged_columns(
         if (known.generated is None) != (column.generated is None):
             raise sql_error("42804", f'inherited column "{name}" has a generation conflict')
         values = known.default or known.generated, column.default or column.generated
-        if all(values) and not same_text(*values) and name not in decided:
+        if all(values) and len({syntax_of(c.catalog, one) for one in values}) > 1 and name not in decided:
             raise sql_error("42611", f'column "{name}" inherits conflicting default values')
         made[name] = replace(
             known, not_null=known.not_null or column.not_null, default=known.default or column.default
@@ -90,10 +79,12 @@ def _with_own(
     )
 
 
-def must_merge(table: TableDesc, own: CheckDesc, handed: CheckDesc, code: str = "42710") -> None:
+def must_merge(
+    c: DdlContext, table: TableDesc, own: CheckDesc, parent: TableDesc, handed: CheckDesc, code: str = "42710"
+) -> None:
     """A table's CHECK can stand for its parent's of the same name."""
     of = f'constraint "{own.name}" of relation "{table.name}"'
-    if not same_text(own.expression, handed.expression):
+    if syntax_of(c.catalog, own.expression, table) != syntax_of(c.catalog, handed.expression, parent):
         raise sql_error(code, f"{of} differs from the inherited one")
     if own.no_inherit or (handed.valid and not own.valid):
         raise sql_error("42P17", f"{of} is NO INHERIT or NOT VALID, and the inherited one is not")
@@ -111,15 +102,16 @@ def with_check(table: TableDesc, check: CheckDesc) -> TableDesc:
 def with_handed_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableDesc]) -> TableDesc:
     """A new table, which has no rows to test."""
     made = {check.name: check for check in table.checks}
-    for check in [one for parent in parents for one in handed_checks(parent).values()]:
-        own = made.setdefault(check.name, CheckDesc(check.name, check.expression, local=False))
-        must_merge(table, own, check)
+    for parent, check in [(t, one) for t in parents for one in handed_checks(t).values()]:
+        expression = define_check(c.statement(), table, draft_of(c.catalog, check.expression, parent).syntax)
+        own = made.setdefault(check.name, CheckDesc(check.name, expression, local=False))
+        must_merge(c, table, own, parent, check)
         if own.local:
             note_merged(c, own)
     return replace(table, checks=tuple(made.values()))
 
 
-def must_fit(child: TableDesc, parent: TableDesc) -> None:
+def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
     """42804 unless a table has all that a child of that parent would have."""
     columns, checks = shown_columns(child), {check.name: check for check in child.checks}
     if parent.strategy and (more := columns.keys() - shown_columns(parent).keys()):
@@ -133,9 +125,10 @@ def must_fit(child: TableDesc, parent: TableDesc) -> None:
         must_be_alike(own, column)
         if column.not_null and not own.not_null:
             raise sql_error("42804", f'column "{name}" in child table must be marked NOT NULL')
-        if column.generated is not None and not same_text(own.generated, column.generated):
+        wanted = syntax_of(c.catalog, column.generated, parent)
+        if wanted is not None and syntax_of(c.catalog, own.generated, child) != wanted:
             raise sql_error("42804", f'column "{name}" in child table must be generated as in the parent')
     for name, check in handed_checks(parent).items():
         if name not in checks:
             raise sql_error("42804", f'child table is missing constraint "{name}"')
-        must_merge(child, checks[name], check, "42804")
+        must_merge(c, child, checks[name], parent, check, "42804")

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
-from txndb.sql.binder.definitions import parse_expression
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, TableDesc
 from txndb.sql.catalog.inheritance import (
     ancestors_of,
@@ -22,6 +21,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.columns import column_of, with_column
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import SERIAL
+from txndb.sql.ddl.definitions import Draft, define_check, draft_of
 from txndb.sql.ddl.partitioning.keys import key_columns
 from txndb.sql.ddl.partitioning.merge_attributes import (
     handed_column,
@@ -30,7 +30,6 @@ from txndb.sql.ddl.partitioning.merge_attributes import (
     note_merged,
     with_check,
 )
-from txndb.sql.ddl.stored import kept_check
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import EnableTrigger
 from txndb.sql.types.core import type_by_oid
@@ -134,7 +133,9 @@ class AlterRecursion:
         column = column_of(self._now(table), action.column.name)
         if column.identity:
             raise sql_error("42P16", "cannot add an identity column to a table that has children")
-        await self._hand_column(table, column, _definition(handed_column(self._c, column), action.column))
+        await self._hand_column(
+            table, column, _definition(handed_column(self._c, self._now(table), column), action.column)
+        )
         await self._hand_new_checks(table)
 
     async def _hand_column(self, table: TableDesc, column: ColumnDesc, definition: ast.ColumnDef) -> None:
@@ -152,9 +153,11 @@ class AlterRecursion:
         node = action.constraint
         known = handed_checks(table).get(node.name or "")
         if isinstance(node, ast.Check) and known is not None and not known.local and table.bound is None:
-            given = CheckDesc(known.name, node.text, no_inherit=node.no_inherit)
-            must_merge(table, kept_check(self._c, table, given), known)
-            must_merge(table, known, replace(known, valid=node.valid))
+            given = CheckDesc(
+                known.name, define_check(self._c.statement(), table, node.expr), no_inherit=node.no_inherit
+            )
+            must_merge(self._c, table, given, table, known)
+            must_merge(self._c, table, known, table, replace(known, valid=node.valid))
             note_merged(self._c, known)
             self._c.apply([with_check(table, replace(known, local=True))])
             return
@@ -175,13 +178,18 @@ class AlterRecursion:
             for child in self._children(before):
                 own = next((one for one in child.checks if one.name == name), None)
                 if own is None:
-                    node = ast.Check(name, parse_expression(check.expression), check.expression, check.valid)
+                    node = ast.Check(
+                        name,
+                        draft_of(self._c.catalog, check.expression, self._now(before)).syntax,
+                        valid=check.valid,
+                    )
                     await self._do(child, ast.AddConstraint(node))
                 else:
-                    must_merge(child, own, check)
+                    must_merge(self._c, child, own, self._now(before), check)
                     note_merged(self._c, own)
                 if own is None or child.bound is not None:
-                    self._c.apply([with_check(self._now(child), replace(own or check, local=False))])
+                    made = next(one for one in self._now(child).checks if one.name == name)
+                    self._c.apply([with_check(self._now(child), replace(made, local=False))])
                 await self._hand_new_checks(child)
 
     async def _drop(self, table: TableDesc, action: ast.DropColumn | ast.DropConstraint) -> None:
@@ -224,10 +232,10 @@ def _refuse_key_column(table: TableDesc, name: str) -> None:
 def _definition(column: ColumnDesc, written: ast.ColumnDef) -> ast.ColumnDef:
     """Of a parent's new column, for its children."""
     said: list[ast.Constraint] = [ast.NotNull(None, not column.not_null)]
-    if column.default is not None:
-        said.append(ast.DefaultValue(None, parse_expression(column.default)))
-    if column.generated is not None:
-        said.append(ast.Generated(None, True, parse_expression(column.generated)))
+    if isinstance(column.default, Draft):
+        said.append(ast.DefaultValue(None, column.default.syntax))
+    if isinstance(column.generated, Draft):
+        said.append(ast.Generated(None, True, column.generated.syntax))
     serial = written.type.name in SERIAL
     return ast.ColumnDef(
         column.name,

@@ -12,15 +12,16 @@ from typing import cast
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, IndexDesc, TableDesc, TriggerDesc
-from txndb.sql.catalog.inheritance import children_of, family_of, positions_in, shown_columns, table_of
+from txndb.sql.catalog.inheritance import children_of, family_of, positions_in, table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.ddl.constraints import again
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.create import constraint_name, constraint_names
+from txndb.sql.ddl.definitions import define_when
 from txndb.sql.ddl.foreign_keys import test_rows, without
-from txndb.sql.ddl.partitioning.keys import key_columns
 from txndb.sql.ddl.recursion.indexes import clone_indexes, take_in_indexes
 from txndb.sql.ddl.triggers import with_trigger
 from txndb.sql.parse import ast
@@ -57,8 +58,7 @@ def _put(c: DdlContext, table: TableDesc) -> None:
 
 
 def _changed(c: DdlContext, before: Catalog) -> list[TableDesc]:
-    old = before.descriptors
-    return [d for d in c.catalog.descriptors.values() if d is not old.get(d.id) and isinstance(d, TableDesc)]
+    return [new for _, new in c.catalog.changes_since(before) if isinstance(new, TableDesc)]
 
 
 def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
@@ -71,10 +71,6 @@ def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
 def _must_suit_family(table: TableDesc) -> None:
     if table.strategy and any(check.no_inherit for check in table.checks):
         raise sql_error("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
-    if table.strategy and not key_columns(table) <= shown_columns(table).keys():
-        raise FeatureNotSupportedError(
-            f'the partition key of "{table.name}" would lose a column', hint="Drop the table first."
-        )
     if (table.strategy or table.parent_ids) and any(
         t.for_each_row and (t.old_table or t.new_table) for t in table.triggers
     ):
@@ -154,8 +150,12 @@ async def _hand_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> 
                 id=old.id,
                 parent_id=trigger.id,
                 columns=positions_in(child, parent, trigger.columns),
+                when=trigger.when
+                and define_when(c.statement(), child, restore(c.catalog, trigger.when, parent)),
                 state=old.state,
                 comment=old.comment,
             )
+            if old.when and made.when and old.when.tree == made.when.tree and trigger.id in copies:
+                made = replace(made, when=old.when)
             child = with_trigger(child, made)
     _put(c, child)

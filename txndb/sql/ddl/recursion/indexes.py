@@ -10,12 +10,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.binder.definitions import parse_expression
+from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.inheritance import children_of, index_above, parents_of
-from txndb.sql.ddl.constraints import add_constraint, again, drop_constraint
+from txndb.sql.ddl.constraints import add_constraint, again
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.drop import drop
+from txndb.sql.ddl.definitions import syntax_of
+from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.foreign_keys import DEFERRALS
 from txndb.sql.ddl.indexes import create_index
 from txndb.sql.ddl.lookup import schema_id_of
@@ -44,16 +45,16 @@ def take_in_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
         c.apply([table])
 
 
-def _held(table: TableDesc, position: int) -> ast.Expr:
+def _held(c: DdlContext, table: TableDesc, position: int) -> Any:
     column = table.column_at(position)
-    return parse_expression(column.generated or "") if column.hidden else ast.ColumnRef((column.name,))
+    return syntax_of(c.catalog, column.generated, table) if column.hidden else ast.ColumnRef((column.name,))
 
 
-def _definition(table: TableDesc, index: IndexDesc) -> ast.CreateIndex:
+def _definition(c: DdlContext, table: TableDesc, index: IndexDesc) -> ast.CreateIndex:
     """Without any name."""
     elements = tuple(
         ast.IndexElement(
-            _held(table, position),
+            _held(c, table, position),
             down,
             None if at not in index.reversed_nulls else "LAST" if down else "FIRST",
             index.classes[at] if index.classes else "",
@@ -66,14 +67,16 @@ def _definition(table: TableDesc, index: IndexDesc) -> ast.CreateIndex:
         unique=index.unique,
         method=index.method,
         include=tuple(table.column_at(position).name for position in index.include),
-        where=_held(table, index.where) if index.where >= 0 else None,
+        where=_held(c, table, index.where) if index.where >= 0 else None,
         nulls_distinct=index.nulls_distinct,
     )
 
 
-def _may_be_part(child: TableDesc, part: IndexDesc, parent: TableDesc, whole: IndexDesc) -> bool:
+def _may_be_part(
+    c: DdlContext, child: TableDesc, part: IndexDesc, parent: TableDesc, whole: IndexDesc
+) -> bool:
     kind = part.constraint >= whole.constraint and part.deferral == whole.deferral and not part.operators
-    return kind and _definition(child, part) == _definition(parent, whole)
+    return kind and _definition(c, child, part) == _definition(c, parent, whole)
 
 
 def _name(c: DdlContext, table: TableDesc, name: str) -> ast.Name:
@@ -91,7 +94,7 @@ async def _make_part(c: DdlContext, child: TableDesc, parent: TableDesc, whole: 
         )
         c.apply([await add_constraint(c, child, ast.AddConstraint(node))])
     else:
-        await create_index(c, replace(_definition(parent, whole), table=_name(c, child, child.name)))
+        await create_index(c, replace(_definition(c, parent, whole), table=_name(c, child, child.name)))
     return again(c, child).primary if primary else again(c, child).indexes[-1]
 
 
@@ -101,21 +104,13 @@ async def clone_indexes(
     """A partition's parts follow its parent's indexes. A `new` one gets those that wait for their parts too."""
     for part in child.named_indexes:
         if part.parent_id and index_above(c.catalog, child, part) is None:
-            if part.constraint:
-                c.apply(
-                    [
-                        await drop_constraint(
-                            c, again(c, child), ast.DropConstraint(part.name, cascade=cascade)
-                        )
-                    ]
-                )
-            else:
-                await drop(c, ast.Drop("INDEX", (_name(c, child, part.name),), cascade=cascade))
+            now = next(one for one in again(c, child).named_indexes if one.name == part.name)
+            await drop_objects(c, [Address(child.id, "index", now.id)], cascade=cascade)
     for whole in parent.named_indexes:
         child = again(c, child)
         if (whole.valid or new) and _part_of(child, whole) is None:
             free = (one for one in child.named_indexes if one.valid and not one.parent_id)
-            found = next((one for one in free if _may_be_part(child, one, parent, whole)), None)
+            found = next((one for one in free if _may_be_part(c, child, one, parent, whole)), None)
             part = found or await _make_part(c, child, parent, whole)
             c.apply([_with_index(again(c, child), replace(part, parent_id=whole.stable_id))])
 
@@ -141,7 +136,7 @@ def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
         raise sql_error("42809", message)
     if child.id not in parent.child_ids or _part_of(child, whole) != (part if part.parent_id else None):
         raise sql_error("55000", message, detail="Each partition has one part, and each part one parent.")
-    if not _may_be_part(child, part, parent, whole):
+    if not _may_be_part(c, child, part, parent, whole):
         raise sql_error("42P17", message, detail="Their definitions differ.")
     c.apply([_with_index(child, replace(part, parent_id=whole.stable_id))])
     _validate(c, parent, whole)

@@ -116,7 +116,7 @@ class TupleRouter:
 
 def _no_partition(level: PartitionLevel, key: Row, x: ExecContext) -> SqlError:
     table, pairs = level.table, zip(level.division.types, key, strict=True)
-    names = ", ".join(part.expression for part in table.partition_key)
+    names = ", ".join(part.label for part in table.partition_key)
     values = ", ".join(
         "null" if value is None else format_text(type_, value, x.env) for type_, value in pairs
     )

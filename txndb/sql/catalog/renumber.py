@@ -7,8 +7,8 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from txndb.sql.catalog.definitions import Definition, renumbered_oid
 from txndb.sql.catalog.descriptors import FIRST_USER_ID, Descriptor
-from txndb.sql.types.core import USER_TYPES, type_owner
 
 T = TypeVar("T")
 _IDS: Final = ("id", "uses", "referenced_by")
@@ -24,13 +24,12 @@ def renumbered(value: T, new_id: Callable[[int], int], field: str = "") -> T:
     if isinstance(value, msgspec.Struct):
         fields = {name: renumbered(getattr(value, name), new_id, name) for name in value.__struct_fields__}
         made = msgspec.structs.replace(value, **fields)
+    elif isinstance(value, Definition):
+        made = value.renumbered(new_id)
     elif isinstance(value, tuple):
         made = tuple(renumbered(item, new_id, field) for item in value)
     elif isinstance(value, int) and value > 0 and holds_ids(field):
-        if not field.endswith("_oid"):
-            made = new_id(value)
-        elif value >= USER_TYPES:
-            made = value + 2 * (new_id(type_owner(value)) - type_owner(value))
+        made = renumbered_oid(value, new_id) if field.endswith("_oid") else new_id(value)
     return made  # type: ignore[no-any-return]
 
 

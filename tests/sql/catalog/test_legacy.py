@@ -1,0 +1,108 @@
+"""Definitions that cluster versions before 5 store as text: how they are bound, written again and migrated."""
+
+import msgspec
+import pytest
+
+from tests.sql.harness import Database, error_of, outcome, rows, run_async
+from txndb.sql.catalog.store import descriptor_key, raise_version
+from txndb.sql.startup import migrate_definitions
+
+SCHEMA = """
+CREATE SCHEMA s;
+CREATE TYPE s.mood AS ENUM ('sad', 'ok');
+CREATE SEQUENCE s.numbers;
+CREATE TABLE a (id serial, x int DEFAULT nextval('s.numbers') CHECK (x > 0), m s.mood DEFAULT 'ok');
+CREATE TABLE b (id int);
+CREATE FUNCTION twice(n int, times int DEFAULT 2) RETURNS int IMMUTABLE RETURN n * times;
+CREATE INDEX ON a (twice(x)) WHERE m = 'ok';
+CREATE VIEW v AS SELECT twice(x) AS x FROM a JOIN b USING (id);
+CREATE VIEW above AS TABLE v;
+INSERT INTO a DEFAULT VALUES;
+INSERT INTO b VALUES (1), (2)
+"""
+
+
+async def stored(db, session, name):
+    """Return a relation's descriptor as an older release reads it."""
+    ((oid,),) = await rows(session, f"SELECT '{name}'::regclass::oid")
+    (row,) = await db.kv.snapshot().get([descriptor_key(oid)])
+    return msgspec.msgpack.decode(row)
+
+
+async def write_as_older_node(db, descriptor):
+    txn = db.kv.begin()
+    txn.put(descriptor_key(descriptor["id"]), msgspec.msgpack.encode(descriptor))
+    await raise_version(txn)
+    await txn.commit()
+
+
+async def at_version_4():
+    db = Database()
+    db.kv.version_in_use = 4
+    session = await db.session()
+    assert not (await outcome(session, SCHEMA)).error
+    return db, session
+
+
+def test_texts_follow_renames_until_the_version_rises():
+    async def run():
+        db, session = await at_version_4()
+        renames = """ALTER TABLE a RENAME x TO y; ALTER TYPE s.mood RENAME VALUE 'ok' TO 'fine';
+            ALTER SCHEMA s RENAME TO r"""
+        assert not (await outcome(session, renames)).error
+        table = await stored(db, session, "a")
+        defaults = [column.get("default") for column in table["columns"][:3]]
+        assert defaults == [
+            "nextval('a_id_seq'::regclass)",
+            "nextval('r.numbers'::regclass)",
+            "'fine'::r.mood",
+        ]
+        assert table["checks"][0]["expression"] == "(y > 0)"
+        assert "twice(a.y)" in (await stored(db, session, "v"))["query"]
+        assert await rows(session, "TABLE above") == [(2,)]
+
+    run_async(run())
+
+
+@pytest.mark.parametrize("by_ddl", [False, True])
+def test_after_the_migration_a_rename_changes_one_descriptor(by_ddl):
+    async def run():
+        db, session = await at_version_4()
+        db.kv.version_in_use = 5
+        await (rows(session, "CREATE TABLE other ()") if by_ddl else migrate_definitions(db.services, print))
+        view = await stored(db, session, "v")
+        assert isinstance(view["query"], list)
+        assert not (await outcome(session, "ALTER TABLE a RENAME x TO y; INSERT INTO a DEFAULT VALUES")).error
+        assert await stored(db, session, "v") == view
+        assert await rows(session, "SELECT * FROM above ORDER BY 1") == [(2,), (4,)]
+
+    run_async(run())
+
+
+def test_a_natural_join_that_is_stored_as_written_keeps_its_columns():
+    async def run():
+        db, session = await at_version_4()
+        await write_as_older_node(
+            db, await stored(db, session, "v") | {"query": "SELECT x FROM a NATURAL JOIN b"}
+        )
+        await rows(session, "ALTER TABLE b ADD x int")
+        assert await rows(session, "TABLE v") == [(1,)]
+
+    run_async(run())
+
+
+def test_a_text_that_does_not_bind_is_kept_and_reported_and_blocks_nothing():
+    async def run():
+        db, session = await at_version_4()
+        await write_as_older_node(db, await stored(db, session, "above") | {"query": "SELECT gone FROM v"})
+        db.kv.version_in_use, log = 5, []
+        await migrate_definitions(db.services, log.append)
+        assert log[0] == 'a definition of "above" is no longer valid, and is kept as text: SELECT gone FROM v'
+        assert (await stored(db, session, "above"))["query"] == "SELECT gone FROM v"
+        assert (await error_of(session, "TABLE above")).code == "42P17"
+        assert not (
+            await outcome(session, "ALTER TABLE a RENAME x TO y; CREATE OR REPLACE VIEW above AS TABLE v")
+        ).error
+        assert await rows(session, "TABLE above") == [(2,)]
+
+    run_async(run())

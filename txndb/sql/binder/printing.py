@@ -1,0 +1,177 @@
+"""Stored definitions as SQL for one session: a name has its schema unless the session's search path finds it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from txndb.sql.binder.functions import literal
+from txndb.sql.binder.restorer import Restorer, unique_names
+from txndb.sql.catalog.definitions import Definition, Node
+from txndb.sql.catalog.descriptors import FunctionDesc, TableDesc, TypeDesc, ViewDesc
+from txndb.sql.catalog.names import CatalogNames
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.functions import function_exists, is_aggregate
+from txndb.sql.functions.registry import EXTENSION_NAMES
+from txndb.sql.parse import ast
+from txndb.sql.parse.deparse import deparse
+from txndb.sql.parse.walk import nodes_in, rebuilt
+from txndb.sql.types import EvalContext
+from txndb.sql.types.core import USER_TYPES, is_type_name
+from txndb.sql.types.text.strings import quote_ident
+from txndb.sql.types.zones import session_zone
+
+
+class _QualifiedNames(CatalogNames):
+    def name_of(self, kind: str, oid: int) -> str | None:
+        found: Any = self.context.catalog.by_id(oid) if kind == "regclass" else None
+        if hasattr(found, "schema_id"):
+            return ".".join(map(quote_ident, SqlRestorer(self.context).object_name(found)))
+        return super().name_of(kind, oid)
+
+
+class SqlRestorer(Restorer):
+    """Restores syntax that means the same when it is printed and parsed again in this session."""
+
+    def __init__(self, context: CatalogContext, owner: Any = None) -> None:
+        super().__init__(context.catalog, owner)
+        self._context = context
+        self._path = context.info.search_path
+
+    def output_context(self) -> EvalContext:
+        made, parameters = EvalContext(names=_QualifiedNames(self._context)), self._context.info.parameters
+        if parameters is not None:
+            made.zone = session_zone(parameters.show("timezone"))
+        return made
+
+    def object_name(self, found: TableDesc | ViewDesc | TypeDesc | FunctionDesc) -> tuple[str, ...]:
+        catalog, here, name = self.catalog, found.database_id, found.name
+        schema, virtual = self.find(found.schema_id).name, self._context.virtual
+        if schema not in self._path:
+            return schema, name
+        if isinstance(found, FunctionDesc):
+            hidden = function_exists(name) or is_aggregate(name)
+            hidden |= any(other.schema_id != found.schema_id for other in catalog.overloads(here, name))
+        else:
+            earlier = filter(
+                None, (catalog.schema(one, here) for one in self._path[: self._path.index(schema)])
+            )
+            hidden = any(
+                catalog.name_taken(here, s.id, name) or catalog.type(here, name, s.id) for s in earlier
+            )
+            hidden |= name in self.cte_names or is_type_name(name) or bool(virtual.find("pg_catalog", name))
+        return (schema, name) if hidden else (name,)
+
+    def function_name(self, function: FunctionDesc | str) -> tuple[tuple[str, ...], int]:
+        name, oid = super().function_name(function)
+        if isinstance(function, str):
+            if self.catalog.overloads(self._context.info.database_id, function):
+                return ("pg_catalog", function), oid
+            if function in EXTENSION_NAMES and "public" not in self._path:
+                return ("public", function), oid
+        return name, oid
+
+    def _mirrored(self, tree: Node) -> Any:
+        """Print a join of two tables with USING again, while the columns still have the same names."""
+        made, on = super()._mirrored(tree), tree.fields[3] if tree.kind == "join" else None
+        if (
+            isinstance(on, Node)
+            and on.kind == "using"
+            and type(made.left) is type(made.right) is ast.TableRef
+        ):
+            pairs = [(one.left.parts[-1], one.right.parts[-1]) for one in self._list(*on.fields)]
+            if pairs and all(left == right for left, right in pairs):
+                return replace(made, on=None, using=tuple(left for left, _ in pairs))
+        return made
+
+    def _domain_value(self) -> ast.Expr:
+        return ast.Verbatim("VALUE")
+
+    def column_aliases(self, names: list[str]) -> tuple[str, ...]:
+        return unique_names(names)
+
+    def syntax(self, definition: Definition) -> Any:
+        return rebuilt(super().syntax(definition), self._simplified)
+
+    def _simplified(self, node: ast.Node) -> ast.Node:
+        """Leave out what PostgreSQL leaves out."""
+        match node:
+            case ast.Literal(kind="integer" | "numeric", value=number) if str(number)[0] == "-":
+                type_ = literal(node).type
+                return ast.Cast(
+                    ast.Literal("string", str(number)), ast.TypeName((str(type_),), oid=type_.oid)
+                )
+            case ast.Cast(arg=ast.Literal(kind="string", value=str(text)), type=ast.TypeName(name="integer")):
+                return ast.Literal("integer", int(text)) if text.isdigit() else node
+            case ast.Cast(arg=ast.Literal(kind="string", value=text), type=ast.TypeName(name="boolean")):
+                return ast.Literal("boolean", text == "t")
+            case ast.TypeName(name="citext" | "citext[]") if node.oid < USER_TYPES:
+                return node if "public" in self._path else replace(node, parts=(f"public.{node.name}",))
+            case ast.TableRef(name=ast.Name(schema="pg_catalog", name=name)) if name not in self.cte_names:
+                return replace(node, name=ast.Name((name,)))
+            case ast.SubqueryRef(alias=ast.Alias() as alias):
+                first = _first_operand(node.query)
+                if isinstance(first, ast.Select) and tuple(t.alias for t in first.targets) == alias.columns:
+                    return replace(node, alias=ast.Alias(alias.name))
+        return node
+
+
+def definition_sql(
+    context: CatalogContext, definition: Definition, owner: Any = None, pretty: bool = False
+) -> str:
+    """Return the SQL of an expression. `owner` is the table whose columns it reads."""
+    if definition.tree is None:
+        return definition.text
+    return deparse(SqlRestorer(context, owner).syntax(definition), pretty=pretty)
+
+
+def _first_operand(query: ast.QueryBody) -> ast.Select | ast.Values:
+    while isinstance(query, ast.Query | ast.SetOperation):
+        query = query.body if isinstance(query, ast.Query) else query.operands[0]
+    return query
+
+
+def _with_targets(query: Any, targets: tuple[ast.Target, ...]) -> Any:
+    if isinstance(query, ast.Query):
+        return replace(query, body=_with_targets(query.body, targets))
+    if isinstance(query, ast.SetOperation):
+        return replace(query, operands=(_with_targets(query.operands[0], targets), *query.operands[1:]))
+    return replace(query, targets=targets)
+
+
+def view_sql(context: CatalogContext, view: TableDesc | ViewDesc, pretty: bool = False) -> str:
+    """Return a query that creates the same view, with the same names of columns."""
+    assert view.query is not None
+    if view.query.tree is None:
+        return view.query.text
+    query = SqlRestorer(context).syntax(view.query)
+    names, first = tuple(column.name for column in view.columns if not column.hidden), _first_operand(query)
+    if isinstance(first, ast.Select):
+        query = _with_targets(
+            query, tuple(replace(t, alias=n) for t, n in zip(first.targets, names, strict=True))
+        )
+    elif any(name != f"column{at}" for at, name in enumerate(names, 1)):
+        targets = tuple(ast.Target(ast.ColumnRef(("named", name))) for name in names)
+        query = ast.Select(targets, (ast.SubqueryRef(query, ast.Alias("named", names)),))
+    return deparse(query, pretty=pretty)
+
+
+def body_statements(context: CatalogContext, function: FunctionDesc) -> list[str]:
+    """Return the statements of a SQL-standard function body. RETURN is given as SELECT."""
+    assert function.sql_body is not None
+    if function.sql_body.tree is None:
+        return [function.sql_body.text.strip().rstrip(";")]
+    statements = SqlRestorer(context).syntax(function.sql_body)
+    if function.form != "RETURN":
+        return list(map(deparse, statements))
+    value = statements[0].body.targets[0].expr
+    if not any(isinstance(one, ast.Query) for one in nodes_in(value)):
+        names = [argument.name for argument in function.inputs]
+        value = rebuilt(
+            value,
+            lambda n: (
+                ast.ColumnRef((names[n.index - 1],)) if isinstance(n, ast.Param) and names[n.index - 1] else n
+            ),
+        )
+    return [f"SELECT {deparse(value)}"]

@@ -1,0 +1,293 @@
+"""Builds the stored tree of a definition from its syntax and from what the binder found each name to mean.
+
+    SELECT * FROM t JOIN u USING (k) WHERE b > '50'
+      -> SELECT 1.col0 AS k, 1.col1 AS b FROM table#100 1 JOIN table#102 2 ON 1.col0 = 2.col0 WHERE 1.col1 > '50'::text
+
+Stars are expanded, USING becomes ON, and each FROM item becomes a numbered range that its columns refer to. The binder
+reports to the resolver by the position of a syntax node, which `with_unique_positions` makes unique.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from copy import copy
+from itertools import count, islice
+from typing import Any, Final, Protocol, TypeVar
+
+from msgspec.structs import replace
+
+from txndb.errors import FeatureNotSupportedError, SqlError
+from txndb.sql.binder.constants import stored_value
+from txndb.sql.binder.tree_format import KIND_OF, SYNTAX_OF
+from txndb.sql.catalog.definitions import Definition, Node, Reference, Value, node, references_in
+from txndb.sql.catalog.descriptors import FIRST_USER_ID, TableDesc, ViewDesc
+from txndb.sql.catalog.names import CatalogNames
+from txndb.sql.catalog.rowtypes import attributes_of, fields_of
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.parse import ast
+from txndb.sql.parse.column_names import output_name
+from txndb.sql.parse.walk import rebuilt
+from txndb.sql.types import EvalContext, parse_text
+from txndb.sql.types.core import SqlType, type_owner
+
+T = TypeVar("T")
+POSITION_SHIFT: Final = 32
+OWN_TABLE: Final = ""
+"""The range of the table that holds the definition. Others that no FROM item defines are named, as "new" is."""
+
+
+def with_unique_positions(tree: T) -> T:
+    """Give every node a position of its own. `position >> POSITION_SHIFT` is the original one."""
+    numbers = count(1)
+    return rebuilt(tree, lambda one: replace(one, pos=(one.pos << POSITION_SHIFT) + next(numbers)))
+
+
+def type_node(type_: SqlType) -> Node:
+    return node("type", type_.oid, type_.typmod)
+
+
+def list_node(items: Sequence[Value]) -> Node:
+    return node("list", *items)
+
+
+class ResolvedColumn(Protocol):
+    """A column in a scope. `origin` is its stored reference, and `range` the FROM item that has it."""
+
+    name: str
+    origin: Node | None
+    range: int | str | None
+
+
+class Resolver:
+    """Collects the binder's findings for one definition. All maps are keyed by the position of a syntax node."""
+
+    def __init__(self, context: CatalogContext, env: EvalContext) -> None:
+        self._catalog = context.catalog
+        self._env = copy(env)
+        self._env.names = CatalogNames(context)
+        self.values: dict[int, Node] = {}
+        """Column references, parameters, and keys that name an output column."""
+        self.stars: dict[int, list[ResolvedColumn]] = {}
+        self.row_types: dict[int, SqlType] = {}
+        """The type of the row that a field is selected from."""
+        self.relations: dict[int, Node] = {}
+        self.types: dict[int, Node] = {}
+        self.calls: dict[int, tuple[int, list[SqlType | None]]] = {}
+        """A user's function, with the type that each argument is cast to."""
+        self.joins: dict[int, list[Node]] = {}
+        """The conditions that USING or NATURAL stands for."""
+        self.ranges: dict[int, list[Value]] = {}
+        """The columns of a FROM item that is no stored relation."""
+        self.locked: dict[int, int | str | None] = {}
+        self.insert_columns: dict[int, tuple[str, ...]] = {}
+        self.duplicates: dict[int, ast.Node] = {}
+        """Nodes that were not bound because an equal one was."""
+        self.references: set[Reference] = set()
+        """Dependencies that the tree does not show."""
+        self._constants: dict[int, set[SqlType]] = {}
+        self._numbers: dict[int, int] = {}
+        self._target: Any = None
+
+    def note_constant(self, position: int, type_: SqlType) -> None:
+        self._constants.setdefault(position, set()).add(type_)
+
+    def range_number(self, position: int) -> int:
+        """Return the number of the FROM item at a position."""
+        return self._numbers.setdefault(position, len(self._numbers) + 1)
+
+    def function_range(
+        self, position: int, columns: Sequence[ResolvedColumn], results: Sequence[SqlType]
+    ) -> None:
+        """Give origins to the columns of functions in FROM. A result of a composite type follows that type."""
+        number, left = self.range_number(position), iter(columns)
+        stored: list[Value] = []
+        named: list[ResolvedColumn] = []
+        for type_ in results:
+            attributes = attributes_of(self._catalog, type_.oid) if type_.category == "C" else []
+            for attribute, column in zip(attributes, left, strict=False):
+                owner = type_owner(type_.oid)
+                column.range, column.origin = (
+                    number,
+                    node("column", number, owner, attribute.position, len(stored)),
+                )
+            plain = [] if attributes else list(islice(left, len(type_.fields) or 1))
+            stored += [node("attributes", type_owner(type_.oid))] if attributes else [c.name for c in plain]
+            named += plain
+        name_derived_columns(named, number)
+        self.ranges[position] = stored
+
+    def whole_row(self, columns: Sequence[ResolvedColumn]) -> Node:
+        """Return the reference to the row that these columns form. The row of a join is built by a subquery."""
+        if columns and columns[0].range is not None:
+            return node("row", columns[0].range)
+        number = self.range_number(-len(self._numbers) - 1)
+        targets = list_node([node("target", column.origin, column.name) for column in columns])
+        alias = node("range", number, "joined", list_node([column.name for column in columns]))
+        source = list_node([node("from query", node("query", node("select", targets)), alias)])
+        row = list_node([node("target", node("row", number), "joined")])
+        return node("scalar query", node("query", node("select", row, source)))
+
+    def definition(self, syntax: ast.Node | tuple[ast.Node, ...]) -> Definition:
+        """Return the definition of syntax that has been bound."""
+        tree = self._store(syntax)
+        assert isinstance(tree, Node)
+        references = references_in(tree) | self.references
+        references -= {Reference(one.object_id) for one in references if one.column >= 0}
+        return Definition(tree, tuple(sorted(r for r in references if not 0 < r.object_id < FIRST_USER_ID)))
+
+    def _store(self, syntax: Any) -> Value:
+        if isinstance(syntax, tuple):
+            return list_node([stored for item in syntax for stored in self._items(item)])
+        if not isinstance(syntax, ast.Node):
+            return syntax  # type: ignore[no-any-return]
+        if syntax.pos in self.duplicates:
+            return self._store(self.duplicates[syntax.pos])
+        if isinstance(syntax, ast.ColumnRef | ast.FieldSelect) and syntax.pos in self.calls:
+            row = self.values.get(syntax.pos) or self._store(getattr(syntax, "base", None))
+            return node("call", node("function", self.calls[syntax.pos][0]), list_node([row]))
+        found = self.values.get(syntax.pos) or self.relations.get(syntax.pos) or self.types.get(syntax.pos)
+        return found or self._expression(syntax) or self._clause(syntax) or self._mirrored(syntax)
+
+    def _mirrored(self, syntax: ast.Node, **given: Value) -> Node:
+        kind = KIND_OF.get(type(syntax))
+        if kind is None:
+            raise FeatureNotSupportedError("this cannot be part of a stored definition", position=syntax.pos)
+        fields = SYNTAX_OF[kind][1]
+        return node(kind, *(given[f] if f in given else self._store(getattr(syntax, f)) for f in fields))
+
+    def _items(self, syntax: Any) -> list[Value]:
+        """Store one item of a list; a star becomes several."""
+        is_target = isinstance(syntax, ast.Target)
+        value = syntax.expr if is_target else syntax
+        named: list[tuple[str, Value]]
+        if isinstance(value, ast.Star) and value.pos in self.stars:
+            named = [(column.name, column.origin) for column in self.stars[value.pos]]
+        elif isinstance(value, ast.FieldSelect) and value.field == "*":
+            type_, base = self.row_types[value.pos], self._store(value.base)
+            named = [(name, self.field(base, type_, name)) for name, _ in fields_of(self._catalog, type_)]
+        else:
+            named = [((syntax.alias or output_name(value)) if is_target else "", self._store(value))]
+        return [node("target", stored, name) if is_target else stored for name, stored in named]
+
+    def field(self, base: Value, type_: SqlType, name: str) -> Node:
+        """Return the reference to a field of a row value."""
+        if type_.category != "C":
+            return node("record field", base, name)
+        position = next(c.position for c in attributes_of(self._catalog, type_.oid) if c.name == name)
+        return node("field", base, type_owner(type_.oid), position)
+
+    def _expression(self, syntax: ast.Node) -> Node | None:
+        match syntax:
+            case ast.Literal():
+                return self._literal(syntax)
+            case ast.Cast():
+                arg, type_ = self._store(syntax.arg), self._store(syntax.type)
+                is_typed = isinstance(arg, Node) and arg.kind == "constant" and arg.fields[0] == type_
+                return arg if isinstance(arg, Node) and is_typed else node("cast", arg, type_)
+            case ast.FieldSelect():
+                return self.field(self._store(syntax.base), self.row_types[syntax.pos], syntax.field)
+            case ast.FunctionCall() if syntax.pos in self.calls:
+                function_id, casts = self.calls[syntax.pos]
+                args = [self._argument(*pair) for pair in zip(syntax.args, casts, strict=True)]
+                return self._mirrored(syntax, name=node("function", function_id), args=list_node(args))
+            case ast.FunctionCall():
+                return self._mirrored(syntax, name=syntax.name[-1])
+        return None
+
+    def _argument(self, syntax: ast.Expr, cast: SqlType | None) -> Value:
+        """The explicit cast keeps a dump from choosing an overload that was created later."""
+        if isinstance(syntax, ast.NamedArg):
+            return node("named", syntax.name, self._argument(syntax.value, cast))
+        return self._store(syntax) if cast is None else node("cast", self._store(syntax), type_node(cast))
+
+    def _literal(self, syntax: ast.Literal) -> Node:
+        types = self._constants.get(syntax.pos, set())
+        if len(types) != 1:
+            value: Any = str(syntax.value) if syntax.kind == "numeric" else syntax.value
+            return node("literal", syntax.kind, value)
+        (type_,) = types
+        try:
+            value = parse_text(type_, str(syntax.value), self._env)
+        except SqlError as error:
+            error.position = syntax.pos
+            raise
+        stored = stored_value(self._catalog, type_, value)
+        if type_.name == "regclass" and stored == node("label", value) and value >= FIRST_USER_ID:
+            stored = node("index name", str(syntax.value))  # the id of an index changes when it is rebuilt
+        return node("constant", type_node(type_.base), stored)
+
+    def _range(self, position: int, alias: str | None) -> Node:
+        return node("range", self.range_number(position), alias, list_node(self.ranges.get(position, ())))
+
+    def _clause(self, syntax: ast.Node) -> Node | None:
+        match syntax:
+            case ast.TableRef() | ast.SubqueryRef():
+                return self._mirrored(
+                    syntax, alias=self._range(syntax.pos, syntax.alias.name if syntax.alias else None)
+                )
+            case ast.FunctionRef():
+                alias = syntax.alias.name if syntax.alias else output_name(syntax.call)
+                return self._mirrored(syntax, alias=self._range(syntax.pos, alias))
+            case ast.Join() if syntax.natural or syntax.using:
+                return self._mirrored(syntax, on=node("using", *self.joins[syntax.pos]))
+            case ast.Locking():
+                return self._mirrored(
+                    syntax, of=list_node([node("range name", self.locked[n.pos]) for n in syntax.of])
+                )
+            case ast.Select() if syntax.as_of is not None:
+                raise FeatureNotSupportedError(
+                    "AS OF SYSTEM TIME is supported on a whole query only", position=syntax.as_of.pos
+                )
+            case ast.Insert() | ast.Update() | ast.Delete() | ast.Merge():
+                return self._dml(syntax)
+            case ast.Assignment():
+                columns = list_node(list(map(self._assigned, syntax.columns)))
+                return self._mirrored(syntax, columns=columns, target=self._part(syntax.target))
+        return None
+
+    def _assigned(self, name: str) -> Node:
+        position = next(column.position for column in self._target.columns if column.name == name)
+        return node("name of", self._target.id, position)
+
+    def _part(self, target: ast.Expr | None) -> Value:
+        """Store the element or field of a column that is assigned."""
+        match target:
+            case ast.ColumnRef():
+                return node("assigned", self._assigned(target.parts[-1]))
+            case ast.FieldSelect():
+                return self.field(self._part(target.base), self.row_types[target.pos], target.field)
+            case ast.Subscript() | ast.Slice():
+                return self._mirrored(target, base=self._part(target.base))
+        return None
+
+    def _dml(self, syntax: ast.Insert | ast.Update | ast.Delete | ast.Merge) -> Node:
+        outer = self._target
+        given: dict[str, Value] = {}
+        if (relation := self.relations.get(syntax.table.pos)) is not None:  # an action of MERGE names none
+            self._target = self._catalog.by_id(int(str(relation.fields[0])))
+            given["alias"] = self._range(syntax.table.pos, syntax.alias)
+        if isinstance(syntax, ast.Insert):
+            given["columns"] = list_node(list(map(self._assigned, self.insert_columns.get(syntax.pos, ()))))
+            given["parts"] = list_node(list(map(self._part, syntax.parts)))
+        stored = self._mirrored(syntax, **given)
+        self._target = outer
+        return stored
+
+
+def name_stored_columns(
+    columns: Sequence[ResolvedColumn], relation: TableDesc | ViewDesc, range_: int | str, owner: int
+) -> None:
+    """Give the columns of a table or view their origins. Those after the stored ones are system columns."""
+    positions = [column.position for column in relation.columns if not column.hidden]
+    for column, position in zip(columns, positions, strict=False):
+        column.range, column.origin = range_, node("column", range_, owner, position, 0)
+    name_derived_columns(columns[len(positions) :], range_)
+
+
+def name_derived_columns(columns: Sequence[ResolvedColumn], range_: int | str) -> None:
+    """Give origins to columns whose names never change. Columns of the same name are numbered."""
+    seen: Counter[str] = Counter()
+    for column in columns:
+        column.range, column.origin = range_, node("output", range_, column.name, seen[column.name])
+        seen[column.name] += 1

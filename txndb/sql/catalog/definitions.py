@@ -1,0 +1,147 @@
+"""The stored form of a definition: a view's query, a default, a CHECK, a policy, an index expression and the like.
+
+A definition is a tree of `Node`s in which every name is resolved. `binder.resolver` builds it, and `binder.restorer`
+turns it back into syntax. Most kinds of node mirror SQL's grammar (`binder.tree_format`). These refer to the catalog:
+
+    relation(id, only)                  a table, view or sequence
+    column(range, owner, position, slot)  a column of a FROM item. `owner` is the id of its relation or composite type,
+                                        or 0 for the table that holds the definition
+    field(base, owner, position)        an attribute of a composite value
+    name of(owner, position)            a column that INSERT or UPDATE assigns
+    attributes(owner)                   all attributes of the composite type that a function in FROM returns
+    function(id)                        a user's function. A built-in one is stored by its name in pg_catalog
+    type(oid, typmod)                   a type or a domain
+    constant(type, value)               the value is text, or for types that the catalog defines one of:
+    label(number), object(id), array(items), composite(position, value, position, value, …)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from txndb.errors import StoreError
+from txndb.sql.types.core import USER_TYPES, type_owner
+
+FORMAT_VERSION: Final = 1
+WHOLE_OBJECT: Final = -1
+PRIMARY_KEY: Final = -2
+"""These stand in the place of a column's position. A query that groups by a primary key may need that key."""
+
+
+class Node(msgspec.Struct, frozen=True, array_like=True):
+    """A node of a stored tree. A sequence is a node of the kind "list"."""
+
+    kind: str
+    fields: tuple[Node | str | int | bool | None, ...] = ()
+
+
+Value = Node | str | int | bool | None
+
+
+def node(kind: str, *fields: Value) -> Node:
+    return Node(kind, fields)
+
+
+class Reference(NamedTuple):
+    """An object or a column that a definition depends on. The id 0 means the table that holds the definition."""
+
+    object_id: int
+    column: int = WHOLE_OBJECT
+
+
+class Definition:
+    """A resolved tree with the objects and columns that it depends on.
+
+    `text` is set while the definition is stored as SQL text (`ddl.legacy`). `tree` is None if that text does not bind.
+    """
+
+    __slots__ = ("references", "text", "tree")
+
+    def __init__(self, tree: Node | None, references: tuple[Reference, ...] = (), text: str = "") -> None:
+        self.tree = tree
+        self.references = references
+        self.text = text
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Definition) and (self.tree, self.text) == (other.tree, other.text)
+
+    def __hash__(self) -> int:
+        return hash(self.references)
+
+    def __repr__(self) -> str:
+        return f"Definition({self.text or self.tree!r})"
+
+    @property
+    def own_columns(self) -> list[int]:
+        """The positions of the columns that it reads from the table that holds it."""
+        return [column for object_id, column in self.references if not object_id and column >= 0]
+
+    def renumbered(self, new_id: Callable[[int], int]) -> Definition:
+        """Return the definition with other ids for the objects that it refers to."""
+
+        def change(one: Node) -> Node:
+            at = _ID_FIELDS.get(one.kind)
+            old = None if at is None else one.fields[at]
+            if at is None or not old or not isinstance(old, int):
+                return one
+            new = renumbered_oid(old, new_id) if one.kind == "type" else new_id(old)
+            return Node(one.kind, (*one.fields[:at], new, *one.fields[at + 1 :]))
+
+        references = tuple(Reference(one and new_id(one), column) for one, column in self.references)
+        return Definition(self.tree and transformed(self.tree, change), references, self.text)
+
+
+_ID_FIELDS: Final = {
+    **dict.fromkeys(("relation", "name of", "attributes", "function", "type", "object"), 0),
+    **dict.fromkeys(("column", "field"), 1),
+}
+"""For each kind of node that refers to the catalog, the field that holds the id."""
+
+
+def renumbered_oid(oid: int, new_id: Callable[[int], int]) -> int:
+    """Return the oid that a type has when the object that defines it gets another id."""
+    return oid + 2 * (new_id(type_owner(oid)) - type_owner(oid)) if oid >= USER_TYPES else oid
+
+
+def nodes_of(tree: Node) -> Iterator[Node]:
+    """Yield all nodes of a tree, parents first."""
+    stack = [tree]
+    while stack:
+        yield (one := stack.pop())
+        stack += [field for field in reversed(one.fields) if isinstance(field, Node)]
+
+
+def transformed(tree: Node, change: Callable[[Node], Node]) -> Node:
+    """Apply `change` to every node, from the leaves up."""
+    fields = [transformed(field, change) if isinstance(field, Node) else field for field in tree.fields]
+    return change(Node(tree.kind, tuple(fields)))
+
+
+def references_in(tree: Node) -> set[Reference]:
+    """Return the objects and columns that a tree names. Built-in relations may be among them."""
+    found = set()
+    for one in nodes_of(tree):
+        fields: Any = one.fields
+        if one.kind in ("column", "field"):
+            found.add(Reference(fields[1], fields[2]))
+        elif one.kind == "name of":
+            found.add(Reference(*fields))
+        elif one.kind in _ID_FIELDS and (one.kind != "type" or fields[0] >= USER_TYPES):
+            found.add(Reference(type_owner(fields[0]) if one.kind == "type" else fields[0]))
+    return found
+
+
+def encode_definition(definition: Definition) -> object:
+    """Return what a descriptor stores for a definition."""
+    return definition.text or (FORMAT_VERSION, definition.tree, definition.references)
+
+
+def decode_definition(_: type, stored: Any) -> Definition:
+    if isinstance(stored, str):
+        return Definition(None, (), stored)
+    if stored[0] != FORMAT_VERSION:
+        raise StoreError(f"a definition is stored in format {stored[0]}, which needs a later release")
+    return Definition(msgspec.convert(stored[1], Node), tuple(Reference(*one) for one in stored[2]))

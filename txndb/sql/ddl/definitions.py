@@ -1,0 +1,235 @@
+"""Binds the definitions that DDL stores, checks them as PostgreSQL does, and resolves them into trees."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, TypeVar
+
+from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
+from txndb.sql.binder.coerce import coerce
+from txndb.sql.binder.dml import assign, bind_default, column_type, no_rows
+from txndb.sql.binder.domains import base_type, bind_check
+from txndb.sql.binder.expressions import ExprBinder
+from txndb.sql.binder.from_clause import check_unreferenced_ctes, make_scan
+from txndb.sql.binder.policies import policy_binder
+from txndb.sql.binder.queries import QueryBinder
+from txndb.sql.binder.resolver import (
+    OWN_TABLE,
+    POSITION_SHIFT,
+    Resolver,
+    name_stored_columns,
+    with_unique_positions,
+)
+from txndb.sql.binder.restorer import restore
+from txndb.sql.binder.scope import BindContext, Scope
+from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.dependencies import with_definitions
+from txndb.sql.catalog.descriptors import (
+    ArgumentDesc,
+    CheckDesc,
+    ColumnDesc,
+    FunctionDesc,
+    TableDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.functions import resolve
+from txndb.sql.optimizer.routine_bodies import bind_when, plan_sql_body
+from txndb.sql.optimizer.rules.fold_constants import fold
+from txndb.sql.parse import ast, parse
+from txndb.sql.parse.walk import nodes_in
+from txndb.sql.plan.expr import Call, Col, Const, Expr, IsDistinct, Untyped, walk
+from txndb.sql.plan.logical import Logical
+from txndb.sql.types.core import type_by_oid
+
+T = TypeVar("T")
+
+
+class Draft(Definition):
+    """Syntax in the place of a definition, while the columns of a new table have no final positions yet."""
+
+    __slots__ = ("syntax",)
+
+    def __init__(self, syntax: ast.Expr) -> None:
+        super().__init__(None)
+        self.syntax = syntax
+
+
+def syntax_of(catalog: Catalog, definition: Definition | None, table: TableDesc | None = None) -> Any:
+    """Return syntax that names columns, so that it can be compared with, or defined for, another table's."""
+    if definition is None:
+        return None
+    return definition.syntax if isinstance(definition, Draft) else restore(catalog, definition, table)
+
+
+def draft_of(catalog: Catalog, definition: Definition | None, table: TableDesc) -> Any:
+    """Return a table's definition as a draft for another table with the same names of columns."""
+    return definition and Draft(_for_any_table(syntax_of(catalog, definition, table)))
+
+
+def _for_any_table(syntax: ast.Expr) -> ast.Expr:
+    if any(isinstance(one, ast.Star) for one in nodes_in(syntax)):
+        raise FeatureNotSupportedError("cannot convert whole-row table reference")
+    return syntax
+
+
+@contextmanager
+def unlocated() -> Iterator[None]:
+    """Remove the position from errors, where PostgreSQL reports none."""
+    try:
+        yield
+    except TxndbError as error:
+        error.position = 0
+        raise
+
+
+def define(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definition:
+    """Resolve syntax into a definition. `bind` binds it in `st`."""
+    numbered: Any = with_unique_positions(syntax)
+    st.resolver = resolver = Resolver(CatalogContext(st.catalog, st.info, virtual=st.virtual), st.context)
+    st.demands.with_policies = False
+    try:
+        bind(numbered)
+        check_unreferenced_ctes(QueryBinder(st))
+        return resolver.definition(numbered)
+    except TxndbError as error:
+        error.position >>= POSITION_SHIFT
+        raise
+    finally:
+        st.resolver = None
+
+
+def _without_parameters(st: BindContext, syntax: T) -> T:
+    for one in nodes_in(syntax):
+        if isinstance(one, ast.Param):
+            raise sql_error("42P02", f"there is no parameter ${one.index}", position=one.pos)
+    st.variables = None
+    return syntax
+
+
+def define_query(st: BindContext, query: ast.Query) -> Definition:
+    return define(st, _without_parameters(st, query), lambda q: QueryBinder(st).bind_query(q, Scope()))
+
+
+def define_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Definition:
+    return define(st, _without_parameters(st, expr), lambda e: bind_default(st, column, e))
+
+
+def define_argument_default(st: BindContext, argument: ArgumentDesc, expr: ast.Expr) -> Definition:
+    def bind(syntax: ast.Expr) -> None:
+        value = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions").bind(syntax)
+        if argument.type_oid not in resolve.POLYMORPHIC:
+            coerce(st, value, type_by_oid(argument.type_oid), "a", position=syntax.pos)
+
+    return define(st, _without_parameters(st, expr), bind)
+
+
+def define_check(st: BindContext, owner: TableDesc | TypeDesc, expr: ast.Expr) -> Definition:
+    """Define a CHECK of a table or a domain."""
+
+    def bind(syntax: ast.Expr) -> None:
+        if isinstance(owner, TableDesc):
+            row_binder(st, owner).bind_condition(syntax, "CHECK")
+        else:
+            binder = partial(ExprBinder, st, bind_query=no_rows, clause="check constraints")
+            bind_check(st, syntax, base_type(owner), binder, Const(base_type(owner), None))
+
+    return define(st, _without_parameters(st, expr), bind)
+
+
+def define_over(st: BindContext, table: TableDesc, expr: ast.Expr, clause: str) -> Definition:
+    """Define an expression over a table's row, for an index, a partition key or statistics."""
+    binder = row_binder(st, table, clause)
+    bind = partial(binder.bind_condition, what="WHERE") if clause == "index predicates" else binder.bind_known
+    return define(st, _without_parameters(st, expr), bind)
+
+
+def define_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> Definition:
+    return define(st, _without_parameters(st, expr), partial(bind_generated, st, table, column))
+
+
+def define_policy(st: BindContext, table: TableDesc, expr: ast.Expr) -> Definition:
+    binder, st.is_top = policy_binder(QueryBinder(st), table, make_scan(st, table, "").columns), False
+    return define(st, _without_parameters(st, expr), partial(binder.bind_condition, what="POLICY"))
+
+
+def define_when(st: BindContext, table: TableDesc | ViewDesc, expr: ast.Expr) -> Definition:
+    return define(st, _without_parameters(st, expr), partial(bind_when, st, table))
+
+
+def define_body(st: BindContext, function: FunctionDesc, text: str) -> Definition:
+    """Define a SQL-standard function body."""
+    return define(st, tuple(parse(text)), partial(plan_sql_body, st, function))
+
+
+def with_drafts_defined(c: DdlContext, table: TableDesc) -> TableDesc:
+    """Resolve the drafts of a table whose columns are final."""
+
+    def defined(part: Any, field: str, draft: Definition) -> Definition:
+        if not isinstance(draft, Draft):
+            return draft
+        if field == "default":
+            return define_default(c.statement(), part, draft.syntax)
+        if isinstance(part, CheckDesc):
+            return define_check(c.statement(), table, draft.syntax)
+        if isinstance(part, ColumnDesc) and not part.hidden:
+            return define_generated(c.statement(), table, part, draft.syntax)
+        return define_over(c.statement(), table, draft.syntax, "index expressions")
+
+    return with_definitions(table, defined)
+
+
+def bind_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: ast.Expr) -> Expr:
+    """Bind the expression of a generated column over the table's columns."""
+    value = row_binder(st, table, "column generation expressions").bind(expr)
+    bound = assign(st, value, column)
+    for part in walk(coerce(st, value, column_type(column), "a")):
+        if isinstance(part, Col) and (used := table.column_at(part.id)).generated is not None:
+            places = (
+                n.pos for n in nodes_in(expr) if isinstance(n, ast.ColumnRef) and n.parts[-1] == used.name
+            )
+            raise sql_error(
+                "42P17",
+                f'cannot use generated column "{used.name}" in column generation expression',
+                detail="A generated column cannot reference another generated column.",
+                position=next(places, 0),
+            )
+        if _is_mutable(part):
+            raise sql_error("42P17", "generation expression is not immutable")
+    return bound
+
+
+def _is_mutable(part: Expr) -> bool:
+    """Whether a call's value may depend on the session. A literal is stored as a value, and a domain changes none."""
+    part = part.equal if isinstance(part, IsDistinct) else part
+    if not isinstance(part, Call) or part.volatility == "i" or part.name.startswith("domain"):
+        return False
+    return not (part.cast and isinstance(part.args[0], Untyped))
+
+
+def bind_index_expression(st: BindContext, table: TableDesc, expr: ast.Expr, clause: str) -> Expr:
+    """Bind an expression or the predicate of an index over the table's columns."""
+    binder = row_binder(st, table, clause)
+    bound = binder.bind_condition(expr, "WHERE") if clause == "index predicates" else binder.bind_known(expr)
+    if any(map(_is_mutable, walk(fold(bound)))):
+        raise sql_error("42P17", f"functions in {clause.removesuffix('s')} must be marked IMMUTABLE")
+    return bound
+
+
+def _no_subquery(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
+    raise sql_error("0A000", "cannot use subquery in this expression")
+
+
+def row_binder(st: BindContext, table: TableDesc, clause: str = "check constraints") -> ExprBinder:
+    """Return a binder of expressions over a stored row. The id of each column is its position."""
+    scope = Scope()
+    visible = [column for column in table.columns if not column.hidden]
+    cols = [Col(column_type(column), column.position, column.name) for column in visible]
+    scope.add_table(table.name, [column.name for column in visible], cols)
+    name_stored_columns(scope.columns, table, OWN_TABLE, 0)
+    return ExprBinder(st, scope, _no_subquery, clause=clause)

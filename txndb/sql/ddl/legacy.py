@@ -1,0 +1,277 @@
+"""Definitions that are stored as SQL text, as cluster versions before 5 store them.
+
+In memory every definition is a resolved tree. `resolve_catalog` binds the texts of a catalog or a backup as it is
+loaded. While older nodes may be members, `write_texts` stores each DDL's changes as text again. When version 5 is in
+use, `migrate` replaces all texts by their trees in one transaction, so a crash leaves either form whole.
+
+A text that does not bind is kept as it is. Using its object fails, and no other object is affected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from txndb.errors import TxndbError
+from txndb.sql.binder.dml import assign, next_value
+from txndb.sql.binder.printing import body_statements, definition_sql, view_sql
+from txndb.sql.binder.scope import BindContext
+from txndb.sql.catalog.definitions import Definition
+from txndb.sql.catalog.dependencies import STORED_AS_TEXT, definitions_in, with_definitions
+from txndb.sql.catalog.descriptors import (
+    ArgumentDesc,
+    CheckDesc,
+    ColumnDesc,
+    Descriptor,
+    FunctionDesc,
+    PolicyDesc,
+    TableDesc,
+    TriggerDesc,
+    TypeDesc,
+    ViewDesc,
+)
+from txndb.sql.catalog.names import quote_identifier
+from txndb.sql.catalog.snapshot import Catalog, Relation
+from txndb.sql.catalog.store import load_catalog
+from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.definitions import (
+    define,
+    define_argument_default,
+    define_body,
+    define_check,
+    define_default,
+    define_over,
+    define_policy,
+    define_query,
+    define_when,
+    row_binder,
+)
+from txndb.sql.parse import ast, parse_one
+from txndb.sql.parse.walk import rebuilt
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.text.strings import quote_literal
+from txndb.txn.api import ReadView
+from txndb.versions import Since
+
+_PUBLIC: Final = ("public",)
+
+
+class _TextContext(BindContext):
+    """Binds a text as the older releases did: a name means the relation that the text is known to use."""
+
+    uses: tuple[int, ...] = ()
+
+    def search_relation(self, name: ast.Name) -> Relation | VirtualTable:
+        if name.schema is None and self.virtual.find("pg_catalog", name.name) is None:
+            for schema in filter(
+                None, (self.catalog.schema(s, self.info.database_id) for s in self.info.search_path)
+            ):
+                found = self.catalog.relation(self.info.database_id, name.name, schema.id)
+                if found is not None and found.id in self.uses:
+                    return found
+        return super().search_relation(name)
+
+
+def _serial_text(catalog: Catalog, column: object) -> str:
+    """Return the default of a column that owns a sequence. It has no schema, and older nodes know it by its text."""
+    own = catalog.descriptors.get(getattr(column, "sequence_id", 0))
+    return f"nextval({quote_literal(quote_identifier(own.name))}::regclass)" if own else ""
+
+
+def _session(catalog: Catalog, owner: Any, path: tuple[str, ...]) -> SessionInfo:
+    return SessionInfo("root", catalog.descriptors[owner.database_id].name, owner.database_id, path)
+
+
+def _bind_text(
+    catalog: Catalog, virtual: VirtualSchemas, owner: Any, part: Any, field: str, text: str
+) -> Definition:
+    if text == _serial_text(catalog, part):
+        return next_value(part.sequence_id)
+    is_statement = field in ("query", "sql_body")
+    path = owner.search_path if is_statement else (*_PUBLIC, catalog.descriptors[owner.schema_id].name)
+    st = _TextContext(catalog, _session(catalog, owner, path), virtual, [], EvalContext())
+    st.uses = getattr(part, "uses", ())
+    if field == "sql_body":
+        return define_body(st, owner, text)
+    query: Any = parse_one(text if is_statement else f"SELECT {text}\n")
+    if is_statement:
+        return define_query(st, query)
+    expr = query.body.targets[0].expr
+    if isinstance(part, PolicyDesc):
+        return define_policy(st, owner, expr)
+    if isinstance(part, TriggerDesc):
+        return define_when(st, owner, expr)
+    expr = rebuilt(expr, lambda n: replace(n, parts=n.parts[-1:]) if isinstance(n, ast.ColumnRef) else n)
+    match part:
+        case CheckDesc():
+            return define_check(st, owner, expr)
+        case ArgumentDesc():
+            return define_argument_default(st, part, expr)
+        case TypeDesc():
+            return define_default(st, ColumnDesc(0, part.name, part.base_oid, part.typmod), expr)
+        case ColumnDesc(hidden=False):
+            if field == "default":
+                return define_default(st, part, expr)
+            binder = row_binder(st, owner)
+            return define(st, expr, lambda e: assign(st, binder.bind(e), part))
+    return define_over(st, owner, expr, "index expressions")
+
+
+def _resolved(
+    catalog: Catalog, virtual: VirtualSchemas, owner: Any, part: Any, field: str, one: Definition
+) -> Definition:
+    if one.tree is None:
+        with suppress(TxndbError):
+            made = _bind_text(catalog, virtual, owner, part, field, one.text)
+            return Definition(made.tree, made.references, one.text)
+    return one
+
+
+def _unbound(found: Descriptor) -> Descriptor:
+    if isinstance(found, FunctionDesc) and found.form and found.body:
+        found = replace(found, sql_body=Definition(None, (), found.body))
+    if not any(one.text for one in definitions_in(found)):
+        return found
+    return with_definitions(found, lambda _, __, one: Definition(None, (), one.text) if one.text else one)
+
+
+def _unresolved_count(found: Descriptor) -> int:
+    return sum(one.tree is None for one in definitions_in(found))
+
+
+async def resolve_catalog(virtual: VirtualSchemas, loaded: Catalog, known: Catalog | None = None) -> Catalog:
+    """Bind the texts of a catalog that was just loaded. What it shares with `known` has been bound before, and is
+    bound again only if an object that it uses has changed: an older node may have given the name another meaning."""
+    changes = loaded.changes_since(known or Catalog(0, ()))
+    stale = {new.id: new for _, new in changes if new is not None}
+    if needs_migration(loaded):
+        stale |= {one.id: one for old, _ in changes if old for one in loaded.dependents(old.id)}
+    pending = [one for one in map(_unbound, (stale[key] for key in sorted(stale))) if _unresolved_count(one)]
+    if not pending:
+        return loaded
+    catalog, progress = loaded.with_changes(pending, ()), True
+    while progress:  # a text binds only after those that it uses
+        progress = False
+        for at, owner in enumerate(pending):
+            pending[at] = with_definitions(owner, partial(_resolved, catalog, virtual, owner))
+            if _unresolved_count(pending[at]) < _unresolved_count(owner):
+                catalog, progress = catalog.with_changes([pending[at]], ()), True
+            await asyncio.sleep(0)
+        pending = list(filter(_unresolved_count, pending))
+    return catalog
+
+
+async def load_resolved(
+    virtual: VirtualSchemas, view: ReadView, version: int, known: Catalog | None
+) -> Catalog:
+    """Load a version of the catalog, with its texts bound."""
+    return await resolve_catalog(virtual, await load_catalog(view, version, known), known)
+
+
+def _with_texts(c: DdlContext, owner: Any) -> Descriptor:
+    """Return an object as the older releases store it."""
+    catalog = c.catalog.tracking(None)
+    context = CatalogContext(catalog, _session(catalog, owner, ()), virtual=c.virtual)
+    if c.kv.version_in_use < Since.SCHEMA_OBJECTS:
+        context.info.search_path = _PUBLIC
+
+    def with_text(part: Any, field: str, one: Definition) -> Definition:
+        if field == "query":
+            text = view_sql(context, owner)
+        elif field == "sql_body":
+            text = "; ".join(body_statements(context, owner))
+        elif getattr(part, "sequence_id", 0) and one.tree == next_value(part.sequence_id).tree:
+            text = _serial_text(catalog, part)
+        else:
+            text = definition_sql(context, one, owner)
+        return Definition(one.tree, one.references, text or " ")
+
+    def uses(*definitions: Definition | None) -> tuple[int, ...]:
+        return tuple(sorted({r.object_id for one in definitions if one for r in one.references} - {0}))
+
+    made = with_definitions(owner, with_text)
+    if isinstance(made, TableDesc):
+        policies = tuple(replace(one, uses=uses(one.using, one.check)) for one in made.policies)
+        return replace(made, policies=policies, search_path=_PUBLIC if made.query else ())
+    if isinstance(made, ViewDesc) and made.query.tree:
+        return replace(made, search_path=_PUBLIC, uses=uses(made.query))
+    if isinstance(made, FunctionDesc) and made.sql_body and made.sql_body.tree:
+        return replace(made, body=made.sql_body.text, search_path=_PUBLIC, uses=uses(made.sql_body))
+    return made  # type: ignore[no-any-return]
+
+
+def _names(found: Descriptor | None) -> set[object]:
+    """Return all that a text may spell of an object."""
+    parts = (*getattr(found, "columns", ()), *getattr(found, "labels", ()))
+    return {*(part.name for part in parts), getattr(found, "name", ""), getattr(found, "schema_id", 0)}
+
+
+def write_texts(c: DdlContext, before: Catalog) -> None:
+    """Store the changed objects as text, and those whose texts could mean something else after the change."""
+    changes = c.catalog.changes_since(before)
+    stale = {new.id for _, new in changes if new and any(not one.text for one in definitions_in(new))}
+    words: set[str] = set()
+    for old, new in changes:
+        if new is not None and (different := _names(old) ^ _names(new)):
+            words |= {word.lower() for word in (*different, new.name) if word and isinstance(word, str)}
+            stale |= {new.id, *(one.id for one in c.catalog.dependents(new.id))} if old else set()
+    for one in c.catalog.tracking(None).dependents(STORED_AS_TEXT) if words else ():
+        texts = " ".join(definition.text for definition in definitions_in(one)).lower()
+        if words & set(re.findall(r"\w+", texts)) or any(
+            word in texts for word in words if not word.isidentifier()
+        ):
+            stale.add(one.id)
+    found = [c.catalog.descriptors[one] for one in sorted(stale)]
+    made = [(one, _with_texts(c, one)) for one in found if any(definitions_in(one))]
+    c.apply([new for old, new in made if new != old])
+
+
+def _without_texts(owner: Any) -> Descriptor:
+    made = with_definitions(
+        owner, lambda _, __, one: Definition(one.tree, one.references) if one.tree else one
+    )
+    if isinstance(made, TableDesc):
+        policies = tuple(
+            p if any(d.text for d in definitions_in(p)) else replace(p, uses=()) for p in made.policies
+        )
+        return replace(
+            made, policies=policies, search_path=made.search_path if made.query and made.query.text else ()
+        )
+    if isinstance(made, ViewDesc) and made.query.tree:
+        return replace(made, search_path=(), uses=())
+    if isinstance(made, FunctionDesc) and made.sql_body and made.sql_body.tree:
+        return replace(made, body="", search_path=(), uses=())
+    return made  # type: ignore[no-any-return]
+
+
+def needs_migration(catalog: Catalog) -> bool:
+    return bool(catalog.tracking(None).dependents(STORED_AS_TEXT))
+
+
+def migrate(c: DdlContext) -> None:
+    """Replace every text that binds by its tree, and warn of the others."""
+    c.apply(list(map(_without_texts, c.catalog.dependents(STORED_AS_TEXT))))
+    for found in c.catalog.descriptors.values():
+        for one in definitions_in(found):
+            if one.tree is None:
+                c.warn(f'a definition of "{found.name}" is no longer valid, and is kept as text: {one.text}')
+
+
+def store_changes(c: DdlContext, before: Catalog) -> None:
+    """End a DDL statement by giving the catalog the form that the cluster's version asks for."""
+    if c.kv.version_in_use < Since.RESOLVED_DEFINITIONS:
+        write_texts(c, before)
+    elif needs_migration(c.catalog):
+        migrate(c)
+    else:
+        for old, new in c.catalog.changes_since(before):
+            if old and new and _names(old) != _names(new):
+                c.catalog.dependents(
+                    new.id
+                )  # a transaction that began earlier must not commit a text with the old name
