@@ -65,6 +65,7 @@ from txndb.sql.plan.expr import (
     Param,
     Quantified,
     SetCall,
+    Untyped,
     is_volatile,
     transform,
 )
@@ -325,7 +326,7 @@ class ExprBinder:
             found = chain[-1].parent if chain else self.scope
             if found is None or (node.qualifier[1:] and not st.has_schema(node.qualifier[-2])):
                 raise sql_error("42P01", f'missing FROM-clause entry for table "{table}"', position=node.pos)
-            columns = found.listed(table)
+            columns = found.listed(found.table_key(node.qualifier))
         elif self.scope.tables:
             columns = [column for column in self.scope.columns if column.starred]
         else:
@@ -642,12 +643,16 @@ class ExprBinder:
         return MakeArray(array_of(element.base) if element.category != "A" else element, tuple(items))
 
     def _row(self, node: ast.RowExpr) -> Expr:
-        items = [
-            coerce(self.st, v, TEXT, "i") if v.type.oid == UNKNOWN.oid else v for v in self.values_of(node)
-        ]
+        items = [self._as_text(v) if v.type.oid == UNKNOWN.oid else v for v in self.values_of(node)]
         names = [f"f{at}" for at in range(1, len(items) + 1)]
         type_ = row_type(zip([item.type for item in items], names, strict=True))
         return MakeArray(type_, tuple(items))
+
+    def _as_text(self, value: Expr) -> Expr:
+        """A literal in a row is text, until a cast of the row gives it the type that a definition stores."""
+        if self.st.resolver is not None and isinstance(value, Untyped):
+            return Untyped(TEXT, value.value, value.position)
+        return coerce(self.st, value, TEXT, "i")
 
     def _default(self, node: ast.Default) -> Expr:
         raise sql_error("42601", "DEFAULT is not allowed in this context", position=node.pos)
@@ -926,6 +931,7 @@ def whole_row(statement: BindContext, scope: Scope, table: str, node: ast.Node) 
         current = current.parent
     if current is None or not table:
         return None
+    table = current.table_key(getattr(node, "qualifier", (table,)))
     columns = current.listed(table)
     if resolver := statement.resolving(node):
         resolver.values[node.pos] = resolver.whole_row(columns)

@@ -143,9 +143,8 @@ def _table(
         if isinstance(found, TableDesc | ViewDesc):
             name_stored_columns(scope.columns, found, resolver.range_number(item.pos), found.id)
         else:
-            _resolve_derived(
-                binder.st, item, scope, named=stored is None or bool(item.alias and item.alias.columns)
-            )
+            repeats = len({column.name for column in scope.columns}) < len(scope.columns)
+            _resolve_derived(binder.st, item, scope, named=repeats or bool(item.alias and item.alias.columns))
     rows = plan if some is None else some(plan)
     return readable(binder, plan, rows) if isinstance(plan, Scan) else rows
 

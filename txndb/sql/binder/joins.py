@@ -53,7 +53,7 @@ def bind_join(
     left = marked(binder.st, left, left_names) if kind in ("RIGHT", "FULL") else left
     right = marked(binder.st, right, right_names) if kind in ("LEFT", "FULL") else right
     names.merge(left_names)
-    names.merge(right_names)
+    right_names = names.merge(right_names)
     conditions = _merge_columns(binder.st, item, left_names, right_names, names)
     exprs = binder.exprs(names, "JOIN conditions")
     if item.on is not None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from copy import copy
 from typing import Any, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.privileges import Demand, RequiredPrivileges
@@ -266,6 +268,10 @@ def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Na
     return found.id
 
 
+def _rekeyed(found: dict[str, Any], old: str, new: str) -> dict[str, Any]:
+    return {new if key == old else key: value for key, value in found.items()}
+
+
 class Scope:
     """The columns of a FROM clause; `parent` is the enclosing query's scope."""
 
@@ -319,22 +325,44 @@ class Scope:
         for named, column in zip(reversed(self.columns), reversed(shown), strict=False):
             named.source = demand, column.position
 
-    def merge(self, other: Scope, *, position: int = 0) -> None:
-        """The columns of another FROM item beside these."""
+    def merge(self, other: Scope) -> Scope:
+        """Add the columns of another FROM item. Return that item's scope as it was added."""
         for table in other.tables:
             if table and table in self.tables:
-                raise sql_error("42712", f'table name "{table}" specified more than once')
+                schemas = self.schemas.get(table), other.schemas.get(table)
+                if not all(schemas) or schemas[0] == schemas[1] or f"{schemas[1]}.{table}" in self.tables:
+                    raise sql_error("42712", f'table name "{table}" specified more than once')
+                other = other.with_table_named(table, f"{schemas[1]}.{table}")
         self.tables += other.tables
         self.plans |= other.plans
         self.marks |= other.marks
         self.schemas |= other.schemas
         self.columns += other.columns
+        return other
+
+    def with_table_named(self, table: str, key: str) -> Scope:
+        """Return a copy that has a table under another key. Tables of two schemas may have the same name."""
+        made = copy(self)
+        made.tables = [key if one == table else one for one in self.tables]
+        made.columns = [replace(one, table=key) if one.table == table else one for one in self.columns]
+        made.plans, made.marks = _rekeyed(self.plans, table, key), _rekeyed(self.marks, table, key)
+        made.schemas = _rekeyed(self.schemas, table, key)
+        return made
+
+    def table_key(self, qualifier: Sequence[str]) -> str:
+        """Return the key of the table that a qualifier means. Raise 42P09 if it needs a schema to tell."""
+        table = qualifier[-1]
+        if qualifier[1:]:
+            return key if (key := f"{qualifier[-2]}.{table}") in self.schemas else table
+        if any(key == f"{schema}.{table}" for key, schema in self.schemas.items()):
+            raise sql_error("42P09", f'table reference "{table}" is ambiguous')
+        return table
 
     def lookup(self, parts: tuple[str, ...]) -> list[ScopeColumn]:
         """The columns of this scope that the name means."""
         if len(parts) == 1:
             return [c for c in self.columns if c.name == parts[0] and c.unqualified]
-        table, name = parts[-2], parts[-1]
+        table, name = self.table_key(parts[:-1]), parts[-1]
         if len(parts) > 4 or (len(parts) > 2 and self.schemas.get(table, parts[-3]) != parts[-3]):
             return []
         return [c for c in self.columns if c.name == name and c.table == table]

@@ -11,37 +11,13 @@ from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID
 from txndb.sql.commands.concurrent_index import ConcurrentIndexBuild, ddl_context
 from txndb.sql.commands.options import check_options
 from txndb.sql.ddl.context import Outcome
-from txndb.sql.ddl.dispatch import run_ddl
+from txndb.sql.ddl.dispatch import STATEMENTS, run_ddl
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.spans import span_of, split_keys
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.parse import ast
-from txndb.sql.parse.acltree import (
-    AlterRole,
-    ChangeOwned,
-    CreateRole,
-    DefaultPrivileges,
-    DropRole,
-    Grant,
-    GrantRole,
-    Policy,
-)
 from txndb.sql.parse.keywords import words
-from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
-from txndb.sql.parse.routinetree import (
-    AlterComposite,
-    AlterDomain,
-    AlterRoutine,
-    AlterTrigger,
-    AlterView,
-    CreateAggregate,
-    CreateComposite,
-    CreateRoutine,
-    CreateTrigger,
-    DropRoutine,
-    DropTrigger,
-)
 from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
 from txndb.sql.session.audit import audit_line
@@ -74,7 +50,7 @@ async def run_ddl_statement(
 async def _ddl_in(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Any] = ()
 ) -> Outcome:
-    context = partial(ddl_context, session, block, WORDS.get(type(node), "DDL"))
+    context = partial(ddl_context, session, block, STATEMENTS[type(node)].name)
     c, fired = await context(), None
     if source.variables is not None and isinstance(node, ast.CreateTableAs):
         c.variables, c.param_types, c.x.params = source.variables, source.param_types, params
@@ -90,65 +66,6 @@ async def _ddl_in(
     if fired is not None:
         await run_after_checks(fired)
     return outcome
-
-
-WORDS: dict[type, str] = {
-    ast.CreateTable: "CREATE TABLE",
-    ast.CreateIndex: "CREATE INDEX",
-    ast.Drop: "DROP",
-    ast.AlterTable: "ALTER TABLE",
-    ast.Truncate: "TRUNCATE TABLE",
-    ast.CreateDatabase: "CREATE DATABASE",
-    ast.CreateExtension: "CREATE EXTENSION",
-    ast.CreateSchema: "CREATE SCHEMA",
-    ast.CreateEnum: "CREATE TYPE",
-    ast.CreateDomain: "CREATE DOMAIN",
-    ast.AlterEnum: "ALTER TYPE",
-    ast.CreateView: "CREATE VIEW",
-    ast.CreateTableAs: "CREATE TABLE AS",
-    ast.CreateSequence: "CREATE SEQUENCE",
-    ast.AlterSequence: "ALTER SEQUENCE",
-    ast.Refresh: "REFRESH MATERIALIZED VIEW",
-    ast.Comment: "COMMENT",
-}
-OBJECT_STATEMENTS = (
-    CreateRole,
-    AlterRole,
-    DropRole,
-    GrantRole,
-    Grant,
-    DefaultPrivileges,
-    ChangeOwned,
-    Policy,
-    CreateAggregate,
-    CreateStatistics,
-    ChangeStatistics,
-    CreateRoutine,
-    AlterRoutine,
-    DropRoutine,
-    CreateTrigger,
-    AlterTrigger,
-    DropTrigger,
-    CreateComposite,
-    AlterComposite,
-    AlterDomain,
-    AlterView,
-    ast.Reindex,
-    ast.CreateDomain,
-    ast.CreateEnum,
-    ast.AlterEnum,
-    ast.CreateExtension,
-    ast.CreateSchema,
-    ast.CreateView,
-    ast.CreateTableAs,
-    ast.CreateSequence,
-    ast.AlterSequence,
-    ast.Refresh,
-    ast.Comment,
-    ast.Rename,
-    ast.Owner,
-)
-"""What defines things that are no tables."""
 
 
 def splits(node: ast.Statement) -> list[ast.SplitAt]:

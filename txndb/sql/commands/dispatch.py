@@ -12,7 +12,7 @@ from txndb.sql.commands import backup, cluster
 from txndb.sql.commands.calls import run_routine
 from txndb.sql.commands.constraints import set_constraints
 from txndb.sql.commands.copy.run import start_copy
-from txndb.sql.commands.ddl import OBJECT_STATEMENTS, WORDS, alter, run_ddl_statement, splits, vacuum
+from txndb.sql.commands.ddl import alter, run_ddl_statement, splits, vacuum
 from txndb.sql.commands.explain import explain_columns, explain_statement
 from txndb.sql.commands.lock import lock_tables
 from txndb.sql.commands.prepare import (
@@ -37,6 +37,7 @@ from txndb.sql.commands.transactions import (
     savepoint,
     set_transaction,
 )
+from txndb.sql.ddl.dispatch import STATEMENTS
 from txndb.sql.parse import ast
 from txndb.sql.parse.backuptree import BackupStatement
 from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
@@ -69,7 +70,7 @@ class UtilityStatements:
             raise FeatureNotSupportedError(f"{words_of(node)} is not supported yet", position=node.pos)
         writing = isinstance(node, _WRITING) and not (isinstance(node, ast.Copy) and node.direction == "TO")
         if writing and block is None and session.context.reads_only:
-            what = WORDS.get(type(node), "COPY FROM")
+            what = STATEMENTS[type(node)].name if type(node) in STATEMENTS else "COPY FROM"
             raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
         if block is not None and (what := runs_alone(node)):
             raise sql_error("25001", f"{what} cannot run inside a transaction block")
@@ -149,12 +150,7 @@ _HANDLERS: dict[type, Handler] = {
     ast.SetParameter: set_setting,
     ast.ResetParameter: reset_setting,
     ast.ShowParameter: show_setting,
-    ast.CreateTable: run_ddl_statement,
-    ast.CreateIndex: run_ddl_statement,
-    ast.Drop: run_ddl_statement,
-    ast.CreateDatabase: run_ddl_statement,
-    ast.Truncate: run_ddl_statement,
-    **dict.fromkeys(OBJECT_STATEMENTS, run_ddl_statement),
+    **dict.fromkeys(STATEMENTS, run_ddl_statement),
     ast.AlterTable: alter,
     ast.Vacuum: vacuum,
     ast.Analyze: vacuum,
@@ -197,16 +193,7 @@ _OPEN_TO_ALL_ROLES: set[Handler] = {
     *(run_ddl_statement, alter, vacuum, run_routine, lock_tables, _copy),
 }
 """These handlers need no privilege or check privileges themselves. All others are for superusers only."""
-_WRITING = (
-    ast.AlterSettings,
-    ast.CreateTable,
-    ast.CreateIndex,
-    ast.Drop,
-    ast.Truncate,
-    ast.AlterTable,
-    ast.Copy,
-    *OBJECT_STATEMENTS,
-)
+_WRITING = (ast.AlterSettings, ast.Copy, *STATEMENTS)
 """These statements may write in the open transaction, whose cursors and portals must not see those writes."""
 _ERRORS_AT_TABLE_NAME = ("permission denied for schema", "permission denied to create temporary")
 """These permission errors of CREATE TABLE are reported at the position of the table's name."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
@@ -33,6 +34,7 @@ from txndb.sql.ddl.context import DdlContext, Outcome
 from txndb.sql.ddl.exclusions import create_table_with_exclusions
 from txndb.sql.ddl.legacy import store_changes
 from txndb.sql.ddl.lookup import must_own_named
+from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.recursion.clones import follow_parents
 from txndb.sql.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.ddl.statistics import change_statistics, create_statistics
@@ -63,51 +65,92 @@ from txndb.sql.parse.routinetree import (
     DropTrigger,
 )
 
-Handler = Callable[[DdlContext, Any], Awaitable[str]]
+S = TypeVar("S", bound=ast.Statement)
 
-_HANDLERS: dict[type, Handler] = {
-    ast.CreateTable: create_table_with_exclusions,
-    CreateAggregate: create_aggregate,
-    CreateStatistics: create_statistics,
-    ChangeStatistics: change_statistics,
-    ast.Reindex: indexes.reindex,
-    ast.CreateIndex: indexes.create_index,
-    ast.CreateDatabase: create.create_database,
-    ast.Drop: drop.drop,
-    ast.Truncate: drop.truncate,
-    ast.AlterTable: alter_relation,
-    AlterView: alter_view,
-    AlterDomain: domains.alter_domain,
-    CreateComposite: create_composite,
-    AlterComposite: alter_composite,
-    CreateRoutine: create_routine,
-    AlterRoutine: alter_routine,
-    DropRoutine: drop_routines,
-    CreateTrigger: create_trigger,
-    AlterTrigger: alter_trigger,
-    DropTrigger: drop_trigger,
-    ast.CreateExtension: extensions.create_extension,
-    ast.CreateSchema: schemas.create_schema,
-    ast.Rename: schemas.rename,
-    ast.Owner: schemas.own,
-    ast.Comment: schemas.comment,
-    ast.CreateSequence: sequences.create_sequence,
-    ast.AlterSequence: sequences.alter_sequence,
-    ast.CreateView: views.create_view,
-    ast.CreateTableAs: views.create_table_as,
-    ast.Refresh: views.refresh,
-    ast.CreateEnum: types.create_enum,
-    ast.CreateDomain: domains.create_domain,
-    ast.AlterEnum: types.alter_enum,
-    CreateRole: roles.create_role,
-    AlterRole: roles.alter_role,
-    DropRole: roles.drop_role,
-    GrantRole: roles.grant_role,
-    Grant: grants.grant,
-    DefaultPrivileges: grants.default_privileges,
-    ChangeOwned: owned.change_owned,
-    Policy: policies.change_policy,
-}
+
+@dataclass(frozen=True)
+class DdlStatement(Generic[S]):
+    """All that the rest of the SQL layer knows of one kind of DDL statement."""
+
+    syntax: type[S]
+    run: Callable[[DdlContext, S], Awaitable[str]]
+    """It returns the command tag."""
+    name: str = "DDL"
+    """Messages call the statement so."""
+    check: Callable[[DdlContext, S], None] | None = None
+    """It raises 42501 before the statement runs. Without it, `run` checks privileges as it finds its objects."""
+
+
+def _by_syntax(*statements: DdlStatement[Any]) -> dict[type, DdlStatement[Any]]:
+    return {statement.syntax: statement for statement in statements}
+
+
+STATEMENTS: Final = _by_syntax(
+    DdlStatement(ast.CreateTable, create_table_with_exclusions, "CREATE TABLE"),
+    DdlStatement(CreateAggregate, create_aggregate),
+    DdlStatement(CreateStatistics, create_statistics, check=lambda c, node: must_own(c, "TABLE", node.table)),
+    DdlStatement(ChangeStatistics, change_statistics),
+    DdlStatement(ast.Reindex, indexes.reindex, check=lambda c, node: must_own(c, "TABLE", node.name)),
+    DdlStatement(
+        ast.CreateIndex,
+        indexes.create_index,
+        "CREATE INDEX",
+        check=lambda c, node: must_own(c, "TABLE", node.table),
+    ),
+    DdlStatement(
+        ast.CreateDatabase, create.create_database, "CREATE DATABASE", check=privileges.check_createdb
+    ),
+    DdlStatement(ast.Drop, drop.drop, "DROP"),
+    DdlStatement(ast.Truncate, drop.truncate, "TRUNCATE TABLE"),
+    DdlStatement(
+        ast.AlterTable, alter_relation, "ALTER TABLE", check=lambda c, node: must_own(c, "TABLE", node.table)
+    ),
+    DdlStatement(AlterView, alter_view, check=lambda c, node: must_own(c, "TABLE", node.name)),
+    DdlStatement(AlterDomain, domains.alter_domain, check=lambda c, node: must_own(c, "TYPE", node.name)),
+    DdlStatement(CreateComposite, create_composite),
+    DdlStatement(AlterComposite, alter_composite),
+    DdlStatement(CreateRoutine, create_routine),
+    DdlStatement(AlterRoutine, alter_routine),
+    DdlStatement(DropRoutine, drop_routines),
+    DdlStatement(CreateTrigger, create_trigger),
+    DdlStatement(AlterTrigger, alter_trigger),
+    DdlStatement(DropTrigger, drop_trigger),
+    DdlStatement(
+        ast.CreateExtension, extensions.create_extension, "CREATE EXTENSION", check=privileges.check_create
+    ),
+    DdlStatement(ast.CreateSchema, schemas.create_schema, "CREATE SCHEMA", check=privileges.check_create),
+    DdlStatement(ast.Rename, schemas.rename, check=lambda c, node: must_own(c, node.kind, node.name)),
+    DdlStatement(ast.Owner, schemas.own),
+    DdlStatement(ast.Comment, schemas.comment, "COMMENT", check=privileges.check_comment),
+    DdlStatement(ast.CreateSequence, sequences.create_sequence, "CREATE SEQUENCE"),
+    DdlStatement(
+        ast.AlterSequence,
+        sequences.alter_sequence,
+        "ALTER SEQUENCE",
+        check=lambda c, node: must_own(c, "TABLE", node.name),
+    ),
+    DdlStatement(ast.CreateView, views.create_view, "CREATE VIEW"),
+    DdlStatement(ast.CreateTableAs, views.create_table_as, "CREATE TABLE AS"),
+    DdlStatement(
+        ast.Refresh,
+        views.refresh,
+        "REFRESH MATERIALIZED VIEW",
+        check=lambda c, node: must_own(c, "TABLE", node.name),
+    ),
+    DdlStatement(ast.CreateEnum, types.create_enum, "CREATE TYPE"),
+    DdlStatement(ast.CreateDomain, domains.create_domain, "CREATE DOMAIN"),
+    DdlStatement(
+        ast.AlterEnum, types.alter_enum, "ALTER TYPE", check=lambda c, node: must_own(c, "TYPE", node.name)
+    ),
+    DdlStatement(CreateRole, roles.create_role),
+    DdlStatement(AlterRole, roles.alter_role),
+    DdlStatement(DropRole, roles.drop_role),
+    DdlStatement(GrantRole, roles.grant_role),
+    DdlStatement(Grant, grants.grant),
+    DdlStatement(DefaultPrivileges, grants.default_privileges),
+    DdlStatement(ChangeOwned, owned.change_owned),
+    DdlStatement(Policy, policies.change_policy, check=lambda c, node: must_own(c, "TABLE", node.table)),
+)
 
 
 async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
@@ -127,7 +170,7 @@ async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> 
 
 
 async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> None:
-    """What CREATE SCHEMA makes in it, kind by kind, with the schema first in the search path."""
+    """Create the elements of CREATE SCHEMA, kind by kind, with the schema first in the search path."""
     info = c.info
     turns: dict[type, int] = {ast.CreateSequence: 0, ast.CreateView: 2, ast.CreateIndex: 3}
     first = info.search_path[:1] == (info.temporary,)
@@ -142,7 +185,7 @@ async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> N
 
 
 def _maintained(c: DdlContext, node: ast.Statement) -> object:
-    """The table whose kept expressions the statement evaluates for its owner."""
+    """Return the table whose definitions the statement evaluates as its owner, if there is one."""
     if isinstance(node, ast.CreateIndex | ast.Reindex | ast.Refresh):
         return must_own_named(
             c.catalog, c.info, node.table if isinstance(node, ast.CreateIndex) else node.name
@@ -154,10 +197,12 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
     """Run one DDL statement."""
     before = context.catalog
     node = schemas.for_its_kind(context, node)
-    privileges.must_be_allowed(context, node)
+    statement = STATEMENTS[type(node)]
+    if statement.check is not None and not context.authority.superuser:
+        statement.check(context, node)
     table = _maintained(context, node)
     with context.maintaining(table) if isinstance(table, TableDesc) else nullcontext():
-        tag = await _HANDLERS[type(node)](context, node)
+        tag = await statement.run(context, node)
         if context.changed:
             privileges.must_allow_results(context, before)
             await _consequences(context, before, node)

@@ -1,12 +1,10 @@
-"""The right that each DDL statement needs before it begins. One that is not listed is for superusers.
+"""The privilege checks of DDL statements.
 
-CREATE on a schema is asked for where a new object's schema is chosen (`target_schema_id`), and rights on further
-objects where those are found. What does not exist is left to the statement, which says so.
+CREATE on a schema is checked where a new object's schema is chosen (`target_schema_id`), and privileges on further
+objects where those are found. A missing object is left to the statement, which reports it.
 """
 
 from __future__ import annotations
-
-from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.catalog.acl.lists import CREATE, USAGE, Owned
@@ -14,61 +12,24 @@ from txndb.sql.catalog.descriptors import Descriptor, FunctionDesc, SchemaDesc, 
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_own_named, schema_id_of
-from txndb.sql.parse import acltree, ast, objecttree, routinetree
+from txndb.sql.parse import ast
 from txndb.sql.types.core import USER_TYPES, type_owner
 
-_ASK_THEMSELVES: Final = (
-    *(
-        ast.CreateTable,
-        ast.CreateTableAs,
-        ast.CreateView,
-        ast.CreateSequence,
-        ast.CreateEnum,
-        ast.CreateDomain,
-    ),
-    *(ast.Drop, ast.Truncate, ast.Owner, objecttree.ChangeStatistics),
-    *(routinetree.CreateComposite, routinetree.AlterComposite),
-    *(routinetree.CreateTrigger, routinetree.AlterTrigger, routinetree.DropTrigger),
-    *(
-        routinetree.CreateRoutine,
-        routinetree.CreateAggregate,
-        routinetree.AlterRoutine,
-        routinetree.DropRoutine,
-    ),
-    *(acltree.CreateRole, acltree.AlterRole, acltree.DropRole, acltree.GrantRole),
-    *(acltree.Grant, acltree.DefaultPrivileges, acltree.ChangeOwned),
-)
-_OF_A_TABLE: Final = (
-    ast.AlterTable,
-    ast.CreateIndex,
-    objecttree.CreateStatistics,
-    acltree.Policy,
-)
+
+def check_comment(c: DdlContext, node: ast.Comment) -> None:
+    if (
+        node.kind != "COLUMN"
+    ):  # a column belongs to a relation or to a type, which is checked where it is found
+        must_own(c, node.kind, node.on or node.name)
 
 
-def must_be_allowed(c: DdlContext, node: ast.Statement) -> None:
-    if c.authority.superuser or isinstance(node, _ASK_THEMSELVES):
-        return
-    match node:
-        case _ if isinstance(node, _OF_A_TABLE):
-            must_own(c, "TABLE", node.table)
-        case ast.Reindex() | ast.Refresh() | ast.AlterSequence() | routinetree.AlterView():
-            must_own(c, "TABLE", node.name)
-        case ast.AlterEnum() | routinetree.AlterDomain():
-            must_own(c, "TYPE", node.name)
-        case ast.Comment(kind="COLUMN"):
-            pass  # of a relation or of a type: asked where it is found
-        case ast.Comment():
-            must_own(c, node.kind, node.on or node.name)
-        case ast.Rename():
-            must_own(c, node.kind, node.name)
-        case ast.CreateSchema() | ast.CreateExtension():
-            c.authority.must_have(c.database, CREATE)
-        case ast.CreateDatabase():
-            if not c.authority.has_attribute("createdb"):
-                raise sql_error("42501", "permission denied to create database")
-        case _:
-            c.authority.must_be_superuser("run this statement")
+def check_create(c: DdlContext, node: ast.Statement) -> None:
+    c.authority.must_have(c.database, CREATE)
+
+
+def check_createdb(c: DdlContext, node: ast.Statement) -> None:
+    if not c.authority.has_attribute("createdb"):
+        raise sql_error("42501", "permission denied to create database")
 
 
 def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any, cast
 
+from txndb.sql.parse import ast
+from txndb.sql.parse.deparse import deparse
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
@@ -38,58 +41,68 @@ from txndb.txn.api import Lock
 
 def expr_text(expr: Expr) -> str:
     """Format a bound expression for display."""
+    return deparse(_syntax(expr))
+
+
+def _syntax(expr: Expr) -> ast.Expr:
+    """Return syntax that shows a bound expression."""
     match expr:
         case Const():
-            return _constant(expr)
+            return ast.Verbatim(_constant(expr))
         case Param():
+            is_outer = expr.index >= OUTER_PARAM
             return (
-                f"${expr.index + 1}" if expr.index < OUTER_PARAM else f"outer${expr.index - OUTER_PARAM + 1}"
+                ast.Verbatim(f"outer${expr.index - OUTER_PARAM + 1}")
+                if is_outer
+                else ast.Param(expr.index + 1)
             )
         case Col():
-            return expr.name or f"column{expr.id}"
-        case Call():
-            return _call(expr)
-        case And():
-            return "(" + " AND ".join(map(expr_text, expr.args)) + ")"
-        case Or():
-            return "(" + " OR ".join(map(expr_text, expr.args)) + ")"
-        case Not():
-            return f"(NOT {expr_text(expr.arg)})"
-        case IsTest():
-            return f"({expr_text(expr.arg)} IS {'NOT ' if expr.negated else ''}{expr.test})"
-        case IsDistinct():
-            a, b = map(expr_text, expr.equal.args)
-            return f"({a} IS {'NOT ' if expr.negated else ''}DISTINCT FROM {b})"
-        case InList():
-            return f"({expr_text(expr.arg)} IN ({_list(expr.items)}))"
-        case InSet():
-            return f"({expr_text(expr.arg)} IN (subquery))"
-        case Aggregate():
-            return _aggregate(expr)
-        case WindowCall():
-            return f"{expr.name}({_list(expr.args)}) OVER (…)"
-    return _special_form_text(expr)
-
-
-def _special_form_text(expr: Expr) -> str:
-    match expr:
-        case Case():
-            whens = " ".join(f"WHEN {expr_text(c)} THEN {expr_text(r)}" for c, r in expr.whens)
-            return f"CASE {whens} ELSE {expr_text(expr.otherwise)} END"
+            return ast.Verbatim(expr.name or f"column{expr.id}")
         case Let():
-            return expr_text(_with_operand(expr))
+            return _syntax(_with_operand(expr))
+        case IsDistinct():
+            return ast.IsDistinct(_syntax(expr.equal.args[0]), _syntax(expr.equal.args[1]), expr.negated)
+        case InSet():
+            return ast.InList(_syntax(expr.arg), (ast.Verbatim("subquery"),))
+        case Case():
+            whens = tuple(ast.When(_syntax(condition), _syntax(result)) for condition, result in expr.whens)
+            return ast.Case(None, whens, _syntax(expr.otherwise))
+        case Aggregate():
+            args, condition = tuple(map(_syntax, expr.args)), _syntax(expr.filter) if expr.filter else None
+            return ast.FunctionCall((expr.name,), args, expr.distinct, not args, filter=condition)
+        case WindowCall():
+            return ast.Verbatim(f"{expr.name}({_list(expr.args)}) OVER (…)")
+    return _operation(expr, tuple(map(_syntax, expr.children())))
+
+
+def _operation(expr: Expr, args: tuple[ast.Expr, ...]) -> ast.Expr:
+    match expr:
+        case Call(cast=True):
+            type_ = ast.TypeName((str(expr.type),), oid=ast.BUILT_IN)
+            return args[0] if expr.name.startswith("relabel") else ast.Cast(args[0], type_)
+        case Call(operator=True):
+            return ast.Binary(expr.name, args[0], args[1]) if args[1:] else ast.Unary(expr.name, args[0])
+        case Call():
+            return ast.Verbatim(f"{expr.name}({', '.join(map(deparse, args))})")
+        case And() | Or():
+            return ast.BoolOp("AND" if isinstance(expr, And) else "OR", args)
+        case Not():
+            return ast.Not(args[0])
+        case IsTest():
+            return ast.IsTest(args[0], cast(Any, expr.test), expr.negated)
+        case InList():
+            return ast.InList(args[0], args[1:])
         case Coalesce():
-            return f"COALESCE({_list(expr.args)})"
+            return ast.FunctionCall(("coalesce",), args)
         case Extreme():
-            return f"{'GREATEST' if expr.greatest else 'LEAST'}({_list(expr.args)})"
+            return ast.FunctionCall(("greatest" if expr.greatest else "least",), args)
         case Quantified():
-            word = "ALL" if expr.all else "ANY"
-            return f"({expr_text(expr.left)} {expr.name} {word} ({expr_text(expr.array)}))"
+            return ast.QuantifiedArray(expr.name, "ALL" if expr.all else "ANY", args[0], args[1])
         case MakeArray():
-            return f"ARRAY[{_list(expr.items)}]"
+            return ast.ArrayExpr(args)
         case Subscript():
-            return f"{expr_text(expr.base)}[{expr_text(expr.index)}]"
-    return type(expr).__name__
+            return ast.Subscript(args[0], args[1])
+    return ast.Verbatim(type(expr).__name__)
 
 
 def _with_operand(expr: Let) -> Expr:
@@ -114,23 +127,6 @@ def _constant(expr: Const) -> str:
     if expr.type.kind in ("int", "decimal", "float", "bool") and expr.type.category in "NB":
         return {"t": "true", "f": "false"}.get(text, text) if expr.type.kind == "bool" else text
     return quote_literal(text)
-
-
-def _call(expr: Call) -> str:
-    if expr.cast:
-        inner = expr_text(expr.args[0])
-        return inner if expr.name.startswith("relabel") else f"{inner}::{expr.type}"
-    if expr.operator and len(expr.args) == 2:
-        return f"({expr_text(expr.args[0])} {expr.name} {expr_text(expr.args[1])})"
-    if expr.operator:
-        return f"({expr.name}{expr_text(expr.args[0])})"
-    return f"{expr.name}({_list(expr.args)})"
-
-
-def _aggregate(expr: Aggregate) -> str:
-    args = _list(expr.args) or "*"
-    tail = f" FILTER (WHERE {expr_text(expr.filter)})" if expr.filter is not None else ""
-    return f"{expr.name}({'DISTINCT ' if expr.distinct else ''}{args}){tail}"
 
 
 def explain(plan: ph.Plan) -> list[str]:

@@ -125,7 +125,7 @@ class _Deparser:
                 bare = self._pretty or isinstance(n.arg, ast.Literal | ast.Verbatim) or self._operator(n.arg)
                 return f"{self.sql(n.arg, _PRIMARY) if bare else f'({self.sql(n.arg)})'}::{self.sql(n.type)}"
             case ast.TypeName():
-                is_spelled = 0 < n.oid < USER_TYPES
+                is_spelled = n.oid and n.oid < USER_TYPES
                 modifiers = f"({self._list(n.modifiers)})" if n.modifiers else ""
                 name = n.name if is_spelled else f"interval {n.fields}" if n.fields else _dotted(n.parts)
                 return name + modifiers + "[]" * n.array_dims
@@ -158,7 +158,7 @@ class _Deparser:
         base = self._indirection(n.base, enclose=enclose)
         if isinstance(n, ast.FieldSelect):
             return f"{f'({base})' if enclose else base}.{quote_ident(n.field)}"
-        goes_on = isinstance(n.base, ast.ColumnRef) or not getattr(n.base, "enclosed", True)
+        goes_on = isinstance(n.base, ast.ColumnRef | ast.Verbatim) or not getattr(n.base, "enclosed", True)
         bounds = (n.index,) if isinstance(n, ast.Subscript) else (n.lower, n.upper)
         inside = ":".join(self.sql(bound) if bound else "" for bound in bounds)
         return f"{base}[{inside}]" if goes_on or not enclose else f"({base})[{inside}]"
