@@ -49,3 +49,5 @@ class Since:
     """Descriptors hold resolved trees and their dependencies, instead of SQL text."""
     CATALOG_CHANGE_LOG: Final = 5
     """A DDL logs the ids that it changed, so that other nodes read only those descriptors."""
+    DATABASE_DETAILS: Final = 5
+    """A database records that its schema `public` is dropped, and the comments on its extensions."""

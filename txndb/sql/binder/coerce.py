@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
-from txndb.sql.binder.domains import base_type, find_domain
+from txndb.sql.binder.domains import base_type, find_domain, is_core_type
 from txndb.sql.binder.fields import all_fields, unless_null
 from txndb.sql.binder.resolver import type_node
 from txndb.sql.binder.scope import BindContext
@@ -35,7 +35,6 @@ from txndb.sql.types.core import (
     SqlType,
     array_of,
     element_of,
-    is_type_name,
     lookup_type,
     names_objects,
     type_by_oid,
@@ -281,7 +280,7 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
 
 def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
     """A user's type, or the one below a domain; the system's come first."""
-    if name.parts[0] == "pg_catalog" or (len(name.parts) == 1 and is_type_name(name.name)):
+    if name.parts[0] == "pg_catalog" or (len(name.parts) == 1 and is_core_type(name.name)):
         return None
     catalog, info = st.catalog, st.info
     for schema in st.schemas_of(name.parts, name.pos):

@@ -21,7 +21,7 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.functions import resolve
 from txndb.sql.functions.lookup import not_unique
-from txndb.sql.functions.registry import FUNCTIONS
+from txndb.sql.functions.registry import EXTENSION_NAMES, FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const
 from txndb.sql.types.core import ANY, SqlType, type_by_oid
@@ -124,7 +124,10 @@ def choose_overload(
     visible = callable_functions(st, call)
     candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
     if len(call.name) == 1 and not (names or call.oid) and (own := _built_in(st, call, actual)) is not None:
-        candidates.append(Overload(None, own))
+        # An extension's function comes after everything on the search path.
+        candidates.append(
+            Overload(None, own, rank=len(st.info.search_path) if call.name[0] in EXTENSION_NAMES else -1)
+        )
 
     def precedence(one: Overload) -> tuple[int, int, bool]:
         declared = [one.function.arguments[at].domain_id for at in one.places] if one.function else domains

@@ -413,6 +413,8 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
         return dict(self.options).get(option) in ("true", "on")
 
 
+PLPGSQL: Final = "plpgsql"
+"""Every database has this extension."""
 EXTENSIONS: Final = {
     "pgcrypto": "1.3",
     "uuid-ossp": "1.1",
@@ -443,8 +445,10 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     acl: Acl | None = None
     default_acls: tuple[DefaultAcl, ...] = ()
     public_owner_id: int = DATABASE_OWNER_ID
+    public_dropped: bool = False
     public_acl: Acl | None = None
-    """Of the schema `public` here, whose descriptor all databases share."""
+    """These three describe the schema `public` in this database. All databases share its descriptor."""
+    extension_comments: tuple[tuple[str, str], ...] = ()
 
 
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):

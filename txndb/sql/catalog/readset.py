@@ -59,7 +59,7 @@ def role_attributes(found: Descriptor | None) -> object:
     if isinstance(found, RoleDesc):
         return found.name, found.superuser, found.inherit, found.bypassrls, found.memberships
     if isinstance(found, DatabaseDesc):
-        return found.owner_id, found.public_owner_id, found.public_acl
+        return found.owner_id, found.public_owner_id, found.public_acl, found.public_dropped
     return None
 
 

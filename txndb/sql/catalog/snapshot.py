@@ -154,7 +154,11 @@ class Catalog:
                 return schema
             if schema.database_id == 0:
                 shared = schema
-        return shared
+        return None if shared is None or self._lacks_public(database_id) else shared
+
+    def _lacks_public(self, database_id: int) -> bool:
+        database = self.role_or_database(database_id)
+        return isinstance(database, DatabaseDesc) and database.public_dropped
 
     def role(self, name: str) -> RoleDesc | None:
         """Return the role of that name."""
@@ -268,7 +272,8 @@ class Catalog:
         return self._list(SHARED_OBJECTS, RoleDesc)
 
     def schemas(self, database_id: int) -> list[SchemaDesc]:
-        return [d for d in self._list(SHARED_OBJECTS, SchemaDesc) if d.database_id in (0, database_id)]
+        wanted = (database_id,) if self._lacks_public(database_id) else (0, database_id)
+        return [d for d in self._list(SHARED_OBJECTS, SchemaDesc) if d.database_id in wanted]
 
     def contents(self, database_id: int) -> list[SchemaDesc | Relation | TypeDesc | FunctionDesc]:
         """Return the schemas, then the relations, types and functions that belong to this database alone."""

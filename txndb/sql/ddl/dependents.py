@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.sql.catalog.dependencies import Address, Edge, edges_of
 from txndb.sql.catalog.descriptors import (
+    PUBLIC_SCHEMA_ID,
     CheckDesc,
     ColumnDesc,
     Descriptor,
@@ -158,7 +159,11 @@ def _remove_object(c: DdlContext, found: Descriptor) -> None:
                 for k in table.columns
             )
             c.apply([replace(table, columns=tuple(columns))])
-    c.apply([], [found.id])
+    if found.id == PUBLIC_SCHEMA_ID:
+        acls = tuple(one for one in c.database.default_acls if one.schema_id != found.id)
+        c.apply([replace(c.database, public_dropped=True, default_acls=acls)])
+    else:
+        c.apply([], [found.id])
 
 
 async def _without_part(c: DdlContext, owner: Any, address: Address) -> Any:

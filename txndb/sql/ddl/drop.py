@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from txndb.errors import FeatureNotSupportedError, sql_error
+from txndb.errors import sql_error
 from txndb.sql.catalog.acl.lists import TRUNCATE
 from txndb.sql.catalog.dependencies import Address
 from txndb.sql.catalog.descriptors import (
@@ -25,6 +25,7 @@ from txndb.sql.ddl.schemas import find_schema
 from txndb.sql.ddl.sequences import renew_sequence
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
+from txndb.versions import Since
 
 
 def _drop_database(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
@@ -85,7 +86,7 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
         case "SCHEMA":
             found = find_schema(c, name.name, if_exists=node.if_exists)
             if found is not None and found.id == PUBLIC_SCHEMA_ID:
-                raise FeatureNotSupportedError("the schema public cannot be dropped", position=node.pos)
+                c.needs("a database without the schema public", node.pos, Since.DATABASE_DETAILS)
         case _:
             found = _relation(c, node, name)
     return None if found is None else Address(found.id)

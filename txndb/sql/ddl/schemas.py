@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
-from txndb.sql.catalog.acl.lists import CREATE, Owned
+from txndb.sql.catalog.acl.lists import CREATE, Owned, acl_of
 from txndb.sql.catalog.descriptors import (
     PUBLIC_SCHEMA_ID,
     ColumnDesc,
@@ -24,6 +25,7 @@ from txndb.sql.catalog.snapshot import Relation
 from txndb.sql.catalog.store import allocate_ids
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.ddl.context import DdlContext
+from txndb.sql.ddl.extensions import comment_extension
 from txndb.sql.ddl.lookup import must_be_here, schema_id_of
 from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.roles import find_role
@@ -45,9 +47,15 @@ async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
             raise sql_error("42P06", f'schema "{name}" already exists')
         c.note(f'schema "{name}" already exists, skipping', "42P06")
         return "CREATE SCHEMA"
-    c.apply(
-        [c.owned(SchemaDesc(await allocate_ids(c.kv, 1), name, database_id=c.info.database_id), owner.id)]
-    )
+    if name == "public":
+        made = c.owned(SchemaDesc(0, name), owner.id)
+        c.apply(
+            [replace(c.database, public_dropped=False, public_owner_id=owner.id, public_acl=acl_of(made))]
+        )
+    else:
+        c.apply(
+            [c.owned(SchemaDesc(await allocate_ids(c.kv, 1), name, database_id=c.info.database_id), owner.id)]
+        )
     return "CREATE SCHEMA"
 
 
@@ -147,6 +155,8 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
         raise FeatureNotSupportedError("the schema public cannot be renamed", position=node.pos)
     c.authority.must_have(c.database, CREATE)
     _must_not_be_reserved(node.new)
+    if node.new == "public" and c.database.public_dropped:
+        raise FeatureNotSupportedError("a schema cannot be renamed to public", position=node.pos)
     if c.catalog.schema(node.new, c.info.database_id) is not None or node.new == "information_schema":
         raise sql_error("42P06", f'schema "{node.new}" already exists')
     c.apply([msgspec.structs.replace(found, name=node.new)])
@@ -192,9 +202,7 @@ async def comment(c: DdlContext, node: ast.Comment) -> str:
     text = node.text or ""
     match node.kind:
         case "EXTENSION":
-            database = c.catalog.by_id(c.info.database_id)
-            if node.name.name not in getattr(database, "extensions", ()):
-                raise sql_error("42704", f'extension "{node.name.name}" does not exist')
+            comment_extension(c, node.name.name, text)
         case "CONSTRAINT":
             c.apply([_comment_constraint(c, node, text)])
         case "COLUMN":

@@ -109,6 +109,7 @@ _SESSION_MAKERS: Final[dict[str, Maker]] = {
     "pg_settings": views.pg_settings,
     "pg_prepared_statements": views.pg_prepared_statements,
     "pg_extension": views.pg_extension,
+    "pg_available_extensions": views.pg_available_extensions,
     **activity.MAKERS,
 }
 

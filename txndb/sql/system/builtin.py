@@ -17,10 +17,10 @@ import msgspec
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import INDEX_METHODS, ROOT_ROLE_ID, ArgumentDesc, SequenceDesc, TypeDesc
-from txndb.sql.catalog.names import PG_CATALOG_OID
+from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID, PG_CATALOG_OID
 from txndb.sql.catalog.signatures import argument_oid
 from txndb.sql.functions.registry import AGGREGATES, FUNCTIONS, OPERATORS, SET_FUNCTIONS
-from txndb.sql.system.relations import Row, View
+from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.casts import all_casts
 from txndb.sql.types.core import (
@@ -271,6 +271,10 @@ class Builtins:
                 "typtypmod": -1,
                 "typcollation": f.collation,
             }
+        for oid, relation in enumerate(view.relations, FIRST_SYSTEM_ROW_TYPE):
+            schema_id = PG_CATALOG_OID if relation.schema == "pg_catalog" else INFORMATION_SCHEMA_OID
+            row = self._composite_row(TypeDesc(0, 0, schema_id, relation.name, composite=True))
+            yield {**row, "oid": oid, "typrelid": relation.oid, "typarray": 0}
         yield from self._stored_types(view)
 
     def _stored_types(self, view: View) -> Iterator[Row]:

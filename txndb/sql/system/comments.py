@@ -16,6 +16,7 @@ from txndb.sql.system.objects import PG_CLASS, PG_CONSTRAINT, check_oid
 from txndb.sql.system.relations import Row, View
 from txndb.sql.system.roles import PG_POLICY
 from txndb.sql.system.statistics import PG_STATISTIC_EXT
+from txndb.sql.system.views import extension_oid
 
 PG_NAMESPACE: Final = 2615
 PG_DATABASE: Final = 1262
@@ -28,6 +29,7 @@ _CATALOGUES: Final = {
     "pg_proc": PG_PROC,
     "pg_statistic_ext": PG_STATISTIC_EXT,
     "pg_trigger": 2620,
+    "pg_extension": 3079,
     "pg_policy": PG_POLICY,
 }
 
@@ -59,6 +61,8 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
         yield (PG_CONSTRAINT, oid, 0), check.comment
     for function in catalog.functions(database_id):
         yield (PG_PROC, function.id, 0), function.comment
+    for name, text in getattr(catalog.by_id(database_id), "extension_comments", ()):
+        yield (_CATALOGUES["pg_extension"], extension_oid(name), 0), text
     for schema in catalog.schemas(database_id):
         # Without PostgreSQL's comment on public, a dump would take it away there.
         yield (

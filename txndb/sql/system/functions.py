@@ -40,6 +40,7 @@ from txndb.sql.system.partitions import bound_definition, family_functions
 from txndb.sql.system.privileges import privilege_functions
 from txndb.sql.system.statistics import statistics_functions
 from txndb.sql.system.triggers import trigger_definition
+from txndb.sql.system.views import available_extensions
 from txndb.sql.types.builtin import CITEXT, CITEXTS
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import USER_TYPES, format_type
@@ -552,6 +553,8 @@ def _sets() -> Rows:
     words = (c("word", _TEXT), c("catcode", 18), c("barelabel", _BOOL), c("catdesc", _TEXT))
     yield CatalogFunction("pg_options_to_table", (1009,), 2249, _options, columns=options)
     yield CatalogFunction("pg_get_keywords", (), 2249, _keywords, columns=words)
+    extensions = (c("name", 19), c("default_version", _TEXT), c("comment", _TEXT))
+    yield CatalogFunction("pg_available_extensions", (), 2249, available_extensions, columns=extensions)
     pair = (c("x", 21), c("n", _INT4))
     yield CatalogFunction("_pg_expandarray", (22,), 2249, _expanded, columns=pair)
 

@@ -42,7 +42,7 @@ from txndb.sql.system.builtin import (
     TypeFacts,
     read_types,
 )
-from txndb.sql.system.relations import Row, View, handle
+from txndb.sql.system.relations import FIRST_SYSTEM_ROW_TYPE, Row, View, handle
 from txndb.sql.system.roles import acl_texts
 from txndb.sql.types.core import ROW_TYPES, format_type, type_by_oid
 
@@ -138,9 +138,10 @@ def is_temporary(view: View, table: Relation) -> bool:
 
 def pg_class(view: View) -> Iterator[Row]:
     """Tables, sequences, indexes, and the system relations themselves."""
-    for relation in view.relations:
+    for at, relation in enumerate(view.relations):
         yield {
             **_stored_class(relation.oid, relation.name, SCHEMA_OIDS[relation.schema], relation.kind),
+            "reltype": FIRST_SYSTEM_ROW_TYPE + at,
             "relam": HEAP if relation.kind == "r" else 0,
             "relnatts": len(relation.columns),
             "relhasrules": relation.kind == "v",

@@ -9,7 +9,8 @@ from typing import Final
 from txndb.sql.binder.printing import view_sql
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.acl.lists import SELECT, USAGE
-from txndb.sql.catalog.descriptors import EXTENSIONS, PUBLIC_SCHEMA_ID, ROOT_ROLE_ID
+from txndb.sql.catalog.descriptors import EXTENSIONS, PLPGSQL, PUBLIC_SCHEMA_ID, ROOT_ROLE_ID
+from txndb.sql.catalog.names import PG_CATALOG_OID
 from txndb.sql.system.objects import (
     index_definition,
     indexes_of,
@@ -17,6 +18,7 @@ from txndb.sql.system.objects import (
 )
 from txndb.sql.system.relations import Row, View
 
+PLPGSQL_OID: Final = 13_563
 FIRST_EXTENSION: Final = 16_400
 """pg_dump takes those below 16,384 for part of every database."""
 _MEMORY: Final = re.compile(r"(\d+)(kB|MB|GB)\Z")
@@ -175,18 +177,36 @@ def pg_cursors(view: View) -> Iterator[Row]:
         yield dict(zip(columns, row, strict=True))
 
 
-def pg_extension(view: View) -> Iterator[Row]:
-    """Those that the database was told to have."""
+def extension_oid(name: str) -> int:
+    return PLPGSQL_OID if name == PLPGSQL else FIRST_EXTENSION + list(EXTENSIONS).index(name)
+
+
+def _installed(view: View) -> dict[str, str]:
     database = view.catalog.database(view.info.database)
-    for name in database.extensions if database is not None else ():
+    return {PLPGSQL: "1.0"} | {name: EXTENSIONS[name] for name in (database.extensions if database else ())}
+
+
+def pg_extension(view: View) -> Iterator[Row]:
+    """List the extensions that the database has."""
+    for name, version in _installed(view).items():
         yield {
-            "oid": FIRST_EXTENSION + list(EXTENSIONS).index(name),
+            "oid": extension_oid(name),
             "extname": name,
             "extowner": ROOT_ROLE_ID,
-            "extnamespace": PUBLIC_SCHEMA_ID,
-            "extrelocatable": True,
-            "extversion": EXTENSIONS[name],
+            "extnamespace": PG_CATALOG_OID if name == PLPGSQL else PUBLIC_SCHEMA_ID,
+            "extrelocatable": name != PLPGSQL,
+            "extversion": version,
         }
+
+
+def available_extensions(_context: object = None) -> list[tuple[str, str, None]]:
+    """Return the rows of pg_available_extensions(): name, default version and comment."""
+    return [(name, version, None) for name, version in ({PLPGSQL: "1.0"} | EXTENSIONS).items()]
+
+
+def pg_available_extensions(view: View) -> Iterator[Row]:
+    for name, version, _ in available_extensions():
+        yield {"name": name, "default_version": version, "installed_version": _installed(view).get(name)}
 
 
 def pg_timezone_names(view: View) -> Iterator[Row]:
