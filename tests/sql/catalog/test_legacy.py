@@ -106,3 +106,28 @@ def test_a_text_that_does_not_bind_is_kept_and_reported_and_blocks_nothing():
         assert await rows(session, "TABLE above") == [(2,)]
 
     run_async(run())
+
+
+def test_the_stored_format_is_fixed():
+    """A change of this tree needs a new format version, and a migration."""
+
+    async def run():
+        db = Database()
+        db.kv.version_in_use = 5
+        session = await db.session()
+        await outcome(
+            session, "CREATE TABLE t (a text); CREATE VIEW v AS SELECT upper(a) FROM t WHERE a > 'x'"
+        )
+        return (await stored(db, session, "v"))["query"], (await stored(db, session, "t"))["id"]
+
+    def spelled(tree):
+        return f"{tree[0]}({', '.join(map(spelled, tree[1]))})" if isinstance(tree, list) else str(tree)
+
+    (version, tree, references), t = run_async(run())
+    assert (version, references) == (1, [[t, 0]])
+    assert spelled(tree) == (
+        f"query(select(list(target(call(upper, list(column(1, {t}, 0, 0)), False, False, False, list(), None, None, "
+        f"list()), upper)), list(from table(relation({t}, False), range(1, None, list()))), "
+        f"binary(>, column(1, {t}, 0, 0), constant(type(25, -1), x)), list(), None, False, list(), list()), "
+        "list(), list(), None, None, False, list())"
+    )

@@ -295,9 +295,12 @@ class Catalog:
 
     def changes_since(self, before: Catalog) -> list[Change]:
         """Return the objects that differ from `before`, by id. Parts that the two catalogs share are not read."""
-        old, new = before.descriptors, self.descriptors
-        pairs = [(old.get(key), new.get(key)) for key in sorted(new.differing_keys(old))]
-        return [(was, now) for was, now in pairs if was != now]
+        known: Any = self.derived.get("changes")  # one DDL statement asks a dozen times
+        if known is None or known[0] is not before.stamp:
+            old, new = before.descriptors, self.descriptors
+            pairs = [(old.get(key), new.get(key)) for key in sorted(new.differing_keys(old))]
+            known = self.derived["changes"] = before.stamp, [(was, now) for was, now in pairs if was != now]
+        return list(known[1])
 
     def rebased(self, before: Catalog, after: Catalog) -> Catalog:
         """Given that this catalog is `before` with private changes, return `after` with the same changes."""

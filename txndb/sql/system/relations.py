@@ -48,9 +48,12 @@ class View(msgspec.Struct, frozen=True, eq=False):
     catalog: Catalog
     info: SessionInfo
     relations: tuple[Relation, ...]
+    settings_used: set[str] = msgspec.field(default_factory=set)
 
     @property
     def context(self) -> CatalogContext:
+        """Return the context for printing definitions. Rows that use it hold only for sessions with these settings."""
+        self.settings_used.update(("search_path", "timezone"))
         return CatalogContext(self.catalog, self.info)
 
 
@@ -129,11 +132,13 @@ def virtual_table(
         if per_session:
             return constant() + [pack(row) for row in make(View(catalog, info, relations))]
         key = ("pgcatalog", relation.oid, info.database_id, relation.schema != "pg_catalog" and info.role_id)
-        kept: Any = catalog.derived.get(key)
+        own_key = (key, info.search_path, info.parameters and info.parameters.show("timezone"))
+        kept: Any = catalog.derived.get(key) or catalog.derived.get(own_key)
         if kept is None:
             noted: set[LookupKey] = set()
             view = View(catalog.tracking(noted), info, relations)
-            kept = catalog.derived[key] = (constant() + [pack(row) for row in make(view)], frozenset(noted))
+            kept = constant() + [pack(row) for row in make(view)], frozenset(noted)
+            catalog.derived[own_key if view.settings_used else key] = kept
         made, uses = kept
         catalog.note(uses)
         return made  # type: ignore[no-any-return]

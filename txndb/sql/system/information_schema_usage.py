@@ -1,0 +1,76 @@
+"""The views of information_schema that show the dependency graph: what views, routines and columns use."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final
+
+from txndb.sql.catalog.dependencies import edges_of
+from txndb.sql.catalog.descriptors import FunctionDesc, SequenceDesc, TableDesc, ViewDesc
+from txndb.sql.system.objects import schema_name
+from txndb.sql.system.relations import Maker, Row, View
+
+
+def _names(view: View, prefix: str, found: Any, name: str = "") -> Row:
+    return {
+        f"{prefix}_catalog": view.info.database,
+        f"{prefix}_schema": schema_name(view, found.schema_id),
+        f"{prefix}_name": name or found.name,
+    }
+
+
+def _specific(view: View, prefix: str, function: FunctionDesc) -> Row:
+    return _names(view, prefix, function, f"{function.name}_{function.id}")
+
+
+def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
+    """List the objects of one kind that views or routines use. Only their owners see them, as in PostgreSQL."""
+    catalog, here, may = view.catalog, view.info.database_id, view.info.authority(view.catalog)
+    wanted = {"routine": (FunctionDesc,), "sequence": (SequenceDesc,)}.get(kind, (TableDesc, ViewDesc))
+    users: list[Any] = [*catalog.functions(here)] if of_routines else [*catalog.views(here)]
+    for user in users:
+        targets = [edge.target for edge in edges_of(user) if of_routines or edge.source.part == "rule"]
+        columns = [(one.object_id, one.key) for one in targets if one.part == "column"]
+        for object_id, position in dict.fromkeys(
+            columns if kind == "column" else [(t[0], None) for t in targets]
+        ):
+            used: Any = catalog.by_id(object_id)
+            if (
+                not isinstance(used, wanted)
+                or not may.owns(used)
+                or (isinstance(used, TableDesc) and used.query)
+            ):
+                continue
+            row = dict(_names(view, "table" if kind == "routine" else "view", user))
+            if of_routines:
+                row = {**_specific(view, "specific", user), **_names(view, "routine", user)}
+            if isinstance(used, FunctionDesc):
+                row |= _specific(view, "routine" if of_routines else "specific", used)
+            else:
+                row |= _names(view, "sequence" if kind == "sequence" else "table", used)
+            names = {one.position: one.name for one in getattr(used, "columns", ())}
+            yield row | {"column_name": names[position]} if kind == "column" else row
+
+
+def _generated_columns(view: View) -> Iterator[Row]:
+    may = view.info.authority(view.catalog)
+    for table in filter(may.owns, view.catalog.tables(view.info.database_id)):
+        for source, target, _ in edges_of(table):
+            if source.part == target.part == "column" and target.object_id == table.id:
+                names = {"column_name": table.column_at(target.key).name}
+                yield {
+                    **_names(view, "table", table),
+                    **names,
+                    "dependent_column": table.column_at(source.key).name,
+                }
+
+
+MAKERS: Final[dict[str, Maker]] = {
+    **{f"view_{kind}_usage": partial(_usage, False, kind) for kind in ("table", "column", "routine")},
+    **{
+        f"routine_{kind}_usage": partial(_usage, True, kind)
+        for kind in ("table", "column", "routine", "sequence")
+    },
+    "column_column_usage": _generated_columns,
+}
