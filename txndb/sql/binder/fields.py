@@ -35,8 +35,6 @@ def place_of_field(st: BindContext, type_: SqlType, name: str, position: int) ->
     if type_.kind != "record":
         message = f"column notation .{name} applied to type {type_.base}, which is not a composite type"
         raise sql_error("42809", message, position=position)
-    if st.resolver is not None:
-        st.resolver.row_types[position] = type_
     for at, (known, found) in enumerate(fields_of(st.catalog, type_)):
         if known == name:
             return at, found

@@ -425,8 +425,8 @@ def check_unreferenced_ctes(binder: QueryBinder) -> None:
     """Bind the common tables that nothing refers to. They do not run, but must be valid."""
     st = binder.st
     while st.unnamed:
-        table, (common, visible) = st.unnamed.popitem()
-        st.ctes, scope = visible[: common.level], common.scope
+        _, (common, visible) = st.unnamed.popitem()
+        st.ctes, table, scope = visible[: common.level], common.table, common.scope
         yield_point(len(st.ctes) // 256)
         if isinstance(table.query, ast.Query):
             bind_common(binder, table, scope)

@@ -63,7 +63,7 @@ def names_itself(table: ast.CommonTable) -> bool:
 def _place_of_name(tree: object, name: str) -> int:
     """Where it is first named, but for the places where a common table further in has the same name."""
     if isinstance(tree, ast.TableRef):
-        return tree.pos if tree.name.parts == (name,) else 0
+        return (tree.pos or 1) if tree.name.parts == (name,) else 0  # restored syntax has no positions
     if isinstance(tree, ast.Query):
         for at, inner in enumerate(tree.with_):
             if inner.name == name:

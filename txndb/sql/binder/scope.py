@@ -96,7 +96,7 @@ class BindContext:
         """Whether a parameter whose type nothing determines is an error (42P18)."""
         self.outer_count = self._columns = 0
         self.ctes: list[dict[str, Cte]] = []
-        self.unnamed: dict[ast.CommonTable, tuple[Cte, list[dict[str, Cte]]]] = {}
+        self.unnamed: dict[int, tuple[Cte, list[dict[str, Cte]]]] = {}
         """Common tables that nothing named so far, with what each may see."""
         self.relations: dict[int, None] = {}
         """What of the catalogue is read, by id."""
@@ -190,8 +190,8 @@ class BindContext:
         visible = list(self.ctes) if tables else []
         for table, frame in zip(tables, frames, strict=True):
             yield_point(10)
-            if table.pos:  # the common tables of a stored definition have been checked
-                self.unnamed[table] = frame[table.name], visible
+            if table.pos or not isinstance(table.query, ast.Query):  # a stored query has been checked
+                self.unnamed[id(table)] = frame[table.name], visible
         self.is_top = False
 
     def find_cte(self, name: str) -> Cte | None:
@@ -199,7 +199,7 @@ class BindContext:
         yield_point(len(self.ctes) // 64)
         for frame in reversed(self.ctes):
             if name in frame:
-                self.unnamed.pop(frame[name].table, None)
+                self.unnamed.pop(id(frame[name].table), None)
                 return frame[name]
         return None
 

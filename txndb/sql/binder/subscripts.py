@@ -175,6 +175,8 @@ def with_part(binder: ExprBinder, target: ast.Expr, old: Expr, value: Callable[[
                 f'cannot assign to field "{step.field}" because type {whole.type} is not a composite type'
             )
             raise sql_error("42804", message, position=step.pos)
+        if resolver := binder.st.resolving(step):
+            resolver.row_types[step.pos] = whole.type
         at, type_ = place_of_field(binder.st, whole.type, step.field, step.pos)
         field = value(type_) if last else changed(field_at(whole, at, type_), depth + 1)
         fn = partial(with_field, class_of(fields_of(binder.st.catalog, whole.type)), at)
