@@ -1,1 +1,1 @@
-"""DDL: statements that change descriptors, and the rows and index entries that follow from it."""
+"""DDL statements, which change descriptors and bring rows and index entries in line with them."""

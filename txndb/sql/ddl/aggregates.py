@@ -1,4 +1,4 @@
-"""CREATE AGGREGATE. An aggregate is a function without a body: `routines` alters and drops it."""
+"""CREATE AGGREGATE. An aggregate is stored as a function without a body, so `routines` alters and drops it."""
 
 from __future__ import annotations
 
@@ -39,11 +39,10 @@ _HINTS: Final = (
         "mfinalfunc_modify",
     ),
 )
-"""Other ways to the same value. They are not kept."""
+"""These options only offer other ways to compute the same value, so they are not stored."""
 
 
 async def create_aggregate(c: DdlContext, node: CreateAggregate) -> str:
-    """CREATE [OR REPLACE] AGGREGATE."""
     c.needs("aggregates", node.pos)
     name, said = node.signature.name, {option.name: option.value for option in node.options}
     for option in node.options:
@@ -86,7 +85,7 @@ def _named(said: Mapping[str, Any], option: str) -> ast.TypeName:
 
 
 def _example(oid: int) -> SqlType:
-    """A type that a polymorphic one may stand for, and that is cast to no other."""
+    """Return a concrete type that can stand in for a polymorphic one and is not cast to any other type."""
     type_ = type_by_oid(oid)
     return type_ if oid not in POLYMORPHIC else type_by_oid(UUID.array) if type_.kind == "array" else UUID
 
@@ -94,7 +93,7 @@ def _example(oid: int) -> SqlType:
 def _computation(
     c: DdlContext, said: Mapping[str, Any], state_oid: int, arguments: Sequence[ArgumentDesc]
 ) -> tuple[AggregateDesc, int]:
-    """With the type of its result."""
+    """Resolve the transition and final functions. Return the aggregate's descriptor and its result type oid."""
     oids = [state_oid, *(one.type_oid for one in arguments)]
     cols = [Col(_example(oid), -at) for at, oid in enumerate(oids)]
     start, extra = said.get("initcond"), "finalfunc_extra" in said
@@ -117,6 +116,6 @@ def _computation(
 
 
 def _callee(c: DdlContext, name: ast.TypeName, args: Sequence[Expr]) -> tuple[Callee, Call]:
-    c.statement().schemas_of(name.parts, name.pos)  # 42501: the call below is in nobody's statement
+    c.statement().schemas_of(name.parts, name.pos)  # checks schema privileges, which the call below skips
     call = plain_call(ExprBinder(c.statement(), Scope(), no_rows).applied(name.parts, args))
     return Callee(called_id(call), "" if called_id(call) else name.name), call

@@ -31,7 +31,7 @@ Action = Callable[[DdlContext, TableDesc, Any], Awaitable[TableDesc]]
 
 
 async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
-    """ALTER TABLE: its actions one after the other."""
+    """Run the actions of an ALTER TABLE one after the other."""
     if node.kind == "INDEX" and isinstance(node.actions[0], ast.Attach):
         attach_index(c, node.table, node.actions[0])
         return "ALTER INDEX"
@@ -61,7 +61,7 @@ async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
 
 
 async def _perform(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> None:
-    c.authority.must_own(table)  # a child may be another role's
+    c.authority.must_own(table)  # a child table may have another owner
     handler = _ACTIONS.get(type(action))
     if handler is None:
         raise FeatureNotSupportedError(
@@ -73,7 +73,7 @@ async def _perform(c: DdlContext, table: TableDesc, action: ast.AlterAction) -> 
 
 
 def _must_use_old_values(actions: Sequence[ast.AlterAction]) -> None:
-    """USING means the row as it was before the statement, and the actions are done one after the other."""
+    """Reject USING on a column that the statement has already changed: USING must see the original row."""
     changed = {action.name for action in actions if isinstance(action, ast.DropColumn)}
     for action in actions:
         if isinstance(action, ast.SetType):
@@ -85,7 +85,7 @@ def _must_use_old_values(actions: Sequence[ast.AlterAction]) -> None:
 
 
 def _turn(action: ast.AlterAction) -> int:
-    """When its turn comes among several, as PostgreSQL orders them: what goes, types, columns, the rest."""
+    """Return the action's pass, in PostgreSQL's order: drops, type changes, new columns, then the rest."""
     match action:
         case ast.DropColumn() | ast.DropConstraint() | ast.DropExpression():
             return 0
@@ -105,7 +105,7 @@ def _turn(action: ast.AlterAction) -> int:
 
 
 def _rename_index(c: DdlContext, node: ast.AlterTable) -> bool:
-    """ALTER INDEX … RENAME TO, which ALTER TABLE does as well, and the other way round. Whether that is done."""
+    """Rename an index, and return False if the name is a table's. ALTER INDEX and ALTER TABLE accept both."""
     here, name = c.info.database_id, node.table
     schema_id = schema_id_of(c.catalog, c.info, name)
     found = c.catalog.index(here, name.name, schema_id)
@@ -125,7 +125,7 @@ def _rename_index(c: DdlContext, node: ast.AlterTable) -> bool:
 
 
 def _refuse_identity(table: TableDesc, column: ColumnDesc, hint: str = "") -> None:
-    """42601: an identity column's default and NOT NULL are part of what it is."""
+    """Raise 42601 for an identity column, whose default and NOT NULL cannot be changed."""
     if column.identity:
         message = f'column "{column.name}" of relation "{table.name}" is an identity column'
         raise sql_error("42601", message, hint=hint)

@@ -1,4 +1,4 @@
-"""The options of views, and ALTER VIEW of them, of defaults and of the names of columns."""
+"""View options, and ALTER VIEW of options, column defaults and column names."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _OPTIONS: Final = {
 
 
 def check_view_options(c: DdlContext, view: ViewDesc) -> None:
-    """22023, or 0A000 for a CHECK OPTION of a view that cannot be written through."""
+    """Raise 22023 for an invalid option, or 0A000 for a CHECK OPTION on a view that is not updatable."""
     options = dict(view.options)
     if len(options) < len(view.options):
         raise sql_error("22023", "a parameter is specified more than once")
@@ -39,7 +39,7 @@ def check_view_options(c: DdlContext, view: ViewDesc) -> None:
 
 
 async def alter_view(c: DdlContext, node: AlterView) -> str:
-    """ALTER [MATERIALIZED] VIEW."""
+    """Run ALTER [MATERIALIZED] VIEW."""
     found, action = find_object(c, node.kind, node.name, if_exists=node.if_exists), node.action
     if isinstance(found, ViewDesc):
         c.apply([_altered(c, found, action)])
@@ -69,7 +69,7 @@ def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc
 
 
 async def alter_relation(c: DdlContext, node: ast.AlterTable) -> str:
-    """ALTER TABLE, which may name a view."""
+    """Run ALTER TABLE, which may also name a view."""
     found = c.catalog.relation(
         c.info.database_id, node.table.name, schema_id_of(c.catalog, c.info, node.table)
     )

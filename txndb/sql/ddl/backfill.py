@@ -1,9 +1,9 @@
-"""Filling a new index from a table's rows, and rewriting a table under a new primary key.
+"""Index backfill, and table rewrites under a new primary key.
 
-The primary span is read through the DDL's own transaction, so it stays locked (shared) until commit and own writes are
-included (rule D7). A small index is buffered in the transaction. A larger one is written by side transactions, chunk by
-chunk, under an index id that no committed descriptor names: nobody reads it before the descriptor commits, and a
-garbage row written first takes it away if that never happens. The DDL deletes that garbage row when it commits.
+The DDL's own transaction reads the primary span, so it holds a shared lock until commit and sees its own writes (rule
+D7). A small index is buffered in that transaction. Side transactions write a larger one in chunks, under an index id
+that no committed descriptor names, so nothing reads it before the descriptor commits. A garbage row, written first,
+gets the data collected if the DDL aborts. The DDL deletes that garbage row when it commits.
 """
 
 from __future__ import annotations
@@ -37,39 +37,39 @@ from txndb.txn.run import run
 BUFFERED_ROWS_MAX = 2000
 CHUNK_ROWS = 2000
 SORTED_ROWS = 16_000
-"""Entries that are sorted before they are written: some ten milliseconds."""
+"""The number of entries that are sorted together before they are written. Sorting them takes about 10 ms."""
 PAGE_ROWS = 500
-"""Rows whose entries are made at once."""
+"""The number of rows whose index entries are built in one batch."""
 CHUNKS_SENT = 4
-"""Chunks on their way at once."""
+"""The number of chunks in flight at once."""
 CHUNK_BYTES = 4 * 1024 * 1024
-"""No more than a quarter of what the node lets a transaction write; a longer row is a chunk of its own."""
+"""A chunk is also limited to a quarter of the transaction size limit. A larger row gets a chunk of its own."""
 UNIQUE_KEYS_MAX = 20_000_000
-"""They are held in memory, some hundred bytes each."""
+"""Keys that are checked for uniqueness are held in memory, at a few hundred bytes each."""
 
 Write = tuple[bytes, bytes]
 _KEY = itemgetter(0)
 
 
 class IndexWriter:
-    """Writes entries of indexes that nobody reads yet; small amounts within the transaction."""
+    """Writes the entries of indexes that are not yet visible. Small amounts stay in the DDL's transaction."""
 
     def __init__(self, kv: KV, txn: Txn, indexes: Sequence[tuple[int, int]]) -> None:
         self.kv = kv
         self.txn = txn
         self._indexes = indexes
-        """The ids of each one's table and its own."""
+        """The (table id, index id) of each index."""
         self.pending: list[Write] = []
         self.pending_bytes = 0
         self.bytes_max = min(CHUNK_BYTES, kv.limits.transaction_bytes // 4)
         self._marks = [(garbage_key(*index), b"\x01") for index in indexes]
         self.side = False
         self.owned = False
-        """Whether the transaction has the indexes to itself, and writes there at once."""
+        """Whether the transaction owns the index spans exclusively, and so can ingest entries directly."""
         self._writing: asyncio.Task[None] | None = None
 
     async def write(self, writes: list[Write]) -> None:
-        """Take some entries; 54000 for those that INSERT would refuse."""
+        """Buffer entries, flushing as needed. Raise 54000 for an entry that is too large, as INSERT would."""
         size = sum(map(len, chain.from_iterable(writes)))
         if size <= self.bytes_max // 4 and max(map(len, map(_KEY, writes)), default=0) <= KEY_BYTES_MAX:
             if self._add(writes, size):
@@ -80,18 +80,18 @@ class IndexWriter:
                 await self.flush()
 
     def _add(self, writes: list[Write], size: int) -> bool:
-        """True: `flush` before the next."""
+        """Buffer entries, and return whether the buffer must be flushed before more are added."""
         self.pending += writes
         self.pending_bytes += size
         rows_max = (SORTED_ROWS if self.owned else CHUNK_ROWS) if self.side else BUFFERED_ROWS_MAX
         return len(self.pending) >= rows_max or self.pending_bytes > self.bytes_max
 
     async def flush(self) -> None:
-        """Write what has gathered."""
+        """Write the buffered entries."""
         if not self.side:
             self.side = True
             await ingest_batch(self.kv, self._marks)
-            # Locked until the DDL ends: else a collector takes the new entries for garbage.
+            # Lock the garbage rows until the DDL ends, or the collector would delete the new entries.
             await self.txn.lock([key for key, _ in self._marks])
             self.owned = True
             for index in self._indexes:
@@ -105,7 +105,7 @@ class IndexWriter:
             await ingest_batch(self.kv, pending)
 
     async def _ingest(self, pending: list[Write]) -> None:
-        """In order, for neighbours cost the engine less."""
+        """Ingest entries in key order, because adjacent keys are cheaper for the storage engine."""
         pending.sort(key=_KEY)
         chunks = iter([pending[first : first + CHUNK_ROWS] for first in range(0, len(pending), CHUNK_ROWS)])
 
@@ -116,7 +116,7 @@ class IndexWriter:
         await gather([send() for _ in range(CHUNKS_SENT)])
 
     async def _written(self) -> None:
-        """Wait for the entries that are on their way, while which the next ones were made."""
+        """Wait for the entries that were sent in the background while the next ones were built."""
         if self._writing is not None:
             await self._writing
             self._writing = None
@@ -131,13 +131,13 @@ class IndexWriter:
             self.abandon()
 
     def abandon(self) -> None:
-        """The statement has failed: nothing more is sent."""
+        """Stop sending entries, because the statement has failed."""
         writing, self._writing = self._writing, None
         if writing is not None and not writing.cancel() and not writing.cancelled():
-            writing.exception()  # the statement's own error is the one to tell
+            writing.exception()  # discard it: the statement's own error is reported
 
     async def finish(self) -> None:
-        """Write the rest; the descriptor may commit afterwards."""
+        """Write the remaining entries. The descriptor may commit afterwards."""
         if not self.side:
             for key, value in self.pending:
                 self.txn.put(key, value)
@@ -148,7 +148,7 @@ class IndexWriter:
         try:
             await self.txn.check()
         except RetryError:
-            # With the lock on the marks gone, a collector may have finished before the last entries came.
+            # The lock on the garbage rows is lost, so a collector may have finished before the last entries arrived.
             await self.txn.rollback()
             await ingest_batch(self.kv, self._marks)
             raise
@@ -164,7 +164,7 @@ def _size(write: Write) -> int:
 
 
 async def ingest_batch(kv: KV, writes: list[Write]) -> None:
-    """One transaction of its own."""
+    """Write entries in a separate transaction."""
 
     async def write(txn: Txn) -> None:
         for key, value in writes:
@@ -175,7 +175,7 @@ async def ingest_batch(kv: KV, writes: list[Write]) -> None:
 
 
 def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
-    """23505 for a unique index that cannot be made."""
+    """Return the 23505 error for a unique index that cannot be built."""
     names = ", ".join(codec.table.column_at(p).name for p in index.columns)
     values = []
     for position in index.columns:
@@ -194,7 +194,7 @@ def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
 
 
 def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
-    """What a deferrable unique constraint wants to be different: the rows' own keys where a column is NULL."""
+    """Return the keys that a deferrable unique constraint compares. A row with a distinct NULL uses its full key."""
     nulls, columns = entries.nulls_distinct, entries.columns
     return [
         entries.full_key(row) if nulls and None in [row[p] for p in columns] else entries.unique_key(row)
@@ -203,8 +203,8 @@ def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
 
 
 async def each_row(c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Any]) -> None:
-    """Call `await fn(rows)` for batches of all rows, own writes included. They stay locked, so that no row can come
-    without its entry (rule D7)."""
+    """Call `await fn(rows)` for every batch of rows, including the transaction's own writes. The span stays locked, so
+    that no row can be inserted without its index entry (rule D7)."""
     start, end = codec.primary.start, codec.primary.end
     pages = make_program(codec, codec.primary, {}, (), Codegen({}, 0), AllRows())
     if pages is None or not c.txn.can_push_down(start, end):
@@ -217,7 +217,7 @@ async def each_row(c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], A
 
 
 class NewEntries:
-    """What rows put into indexes that were empty. Keys that must be unique are remembered, so that none is read."""
+    """Builds entries for indexes that start empty. Uniqueness is checked in memory, without reading the index."""
 
     def __init__(
         self,
@@ -229,10 +229,10 @@ class NewEntries:
         self._indexes = indexes
         self._duplicate = duplicate
         self._seen: dict[bytes, None] = {}
-        """Not a set: the collector of garbage would look through it."""
+        """This is a dict because Python's garbage collector would traverse a set."""
 
     def of(self, rows: list[Row]) -> list[Write]:
-        """The entries of some more rows; 23505 for the first of them whose key is taken."""
+        """Return the index entries for a batch of rows. Raise 23505 for the first row with a duplicate key."""
         codec = self._codec
         made: list[Write] = []
         taken: list[tuple[int, IndexCodec]] = []
@@ -261,7 +261,7 @@ class NewEntries:
         return made
 
     def _known(self, keys: list[bytes]) -> int | None:
-        """Add the keys to those seen; the place of the first that was among them."""
+        """Record the keys as seen, and return the position of the first duplicate, if there is one."""
         seen, before = self._seen, len(self._seen)
         seen.update(dict.fromkeys(keys))
         if len(seen) > UNIQUE_KEYS_MAX:
@@ -276,7 +276,7 @@ class NewEntries:
 
 
 async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
-    """Entries of `index` for all rows of the table."""
+    """Write the entries of `index` for all rows of the table."""
     codec = TableCodec(msgspec.structs.replace(table, indexes=(index,)))
     entries = NewEntries(codec, codec.secondary)
 
@@ -294,8 +294,8 @@ async def rewrite_table(
     new: TableDesc,
     change: Callable[[list[Row]], Awaitable[list[Row]]] | None = None,
 ) -> None:
-    """All rows of `old`, changed or as they are, under the (new) primary key and index ids of `new`."""
-    # An unfinished index stays empty: rows lack the values of its expressions, and its building begins anew.
+    """Copy all rows of `old`, through `change` if it is given, under the primary key and index ids of `new`."""
+    # An invalid index stays empty: the rows lack the values of its expressions, and its build starts over.
     finished = tuple(index for index in new.indexes if index.valid)
     source, target = TableCodec(old), TableCodec(msgspec.structs.replace(new, indexes=finished))
     indexes = (target.primary, *target.secondary)
@@ -314,7 +314,7 @@ async def rewrite_table(
 
 
 def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> None:
-    """23502 for a NULL in the primary key; duplicates among the other rows are told first."""
+    """Raise 23502 for a NULL in the primary key. Duplicates among the other rows are reported first."""
     for position in table.primary.columns:
         if None in map(itemgetter(position), rows):
             entries.of([row for row in rows if all(row[p] is not None for p in table.primary.columns)])
@@ -324,7 +324,7 @@ def _must_have_keys(table: TableDesc, rows: list[Row], entries: NewEntries) -> N
 
 
 async def without_primary_key(c: DdlContext, table: TableDesc) -> TableDesc:
-    """The table with its rows rewritten under hidden row ids."""
+    """Rewrite the table's rows under hidden row ids, and return its new descriptor."""
     place = table.next_position
     rowid = ColumnDesc(place, rowid_name(col.name for col in table.columns), INT8.oid, -1, True, hidden=True)
     first = await allocate_ids(c.kv, 1 + len(table.indexes))

@@ -1,4 +1,4 @@
-"""Columns in ALTER TABLE: added, dropped, of another type, numbered, generated."""
+"""ALTER TABLE actions on columns: ADD, DROP, SET DATA TYPE, and changes of identity and generated columns."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ from txndb.sql.types.core import USER_TYPES
 
 
 def column_of(table: TableDesc, name: str) -> ColumnDesc:
-    """The table's column; 42703."""
+    """Return the visible column with this name, or raise 42703."""
     column = table.column(name)
     if column is None or column.hidden:
         raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
@@ -69,13 +69,13 @@ def column_of(table: TableDesc, name: str) -> ColumnDesc:
 
 
 def with_column(table: TableDesc, column: ColumnDesc) -> TableDesc:
-    """The table with a column as it is given."""
+    """Return the table with `column` in place of the column at the same position."""
     columns = tuple(column if old.position == column.position else old for old in table.columns)
     return msgspec.structs.replace(table, columns=columns)
 
 
 def with_free(table: TableDesc, name: str) -> TableDesc:
-    """The table with its hidden key called otherwise, if it is called so."""
+    """Return the table with its hidden row id column renamed, if that column is called `name`."""
     hidden = table.column(name)
     if hidden is None or not is_rowid(hidden):
         return table
@@ -83,7 +83,6 @@ def with_free(table: TableDesc, name: str) -> TableDesc:
 
 
 async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> TableDesc:
-    """ADD COLUMN."""
     definition = action.column
     table = with_free(table, definition.name)
     if table.column(definition.name) is not None:
@@ -145,12 +144,13 @@ async def add_column(c: DdlContext, table: TableDesc, action: ast.AddColumn) -> 
 
 
 def _is_for_each_row(column: ColumnDesc, default: Expr) -> bool:
-    """The text of a user's type cannot be read without the catalogue, and a domain judges only rows that there are."""
+    """Whether ADD COLUMN must evaluate the default for each row instead of storing one missing value. A user-defined
+    type cannot be parsed without the catalog, and a domain checks only rows that exist."""
     return is_volatile(default) or column.type_oid >= USER_TYPES or bool(column.domain_id)
 
 
 def _own_default(c: DdlContext, column: ColumnDesc) -> Expr | None:
-    """The column's default as an expression over the catalogue as it is now, its own sequence included."""
+    """Bind the column's default against the current catalog, which includes the column's new sequence."""
     if column.default is None and not column.domain_id:
         return None
     c.env.session.catalog = c.catalog
@@ -158,13 +158,13 @@ def _own_default(c: DdlContext, column: ColumnDesc) -> Expr | None:
 
 
 def _missing(c: DdlContext, column: ColumnDesc, default: Expr) -> str | None:
-    """The default, evaluated once: older rows have that value for ever (rule D8)."""
+    """Evaluate the default once. Existing rows read this value from then on (rule D8)."""
     (value,) = row_tuple(Codegen({}, 0), (default,))((), (), c.env)
     return None if value is None else types.format_text(column_type(column), value)
 
 
 async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> None:
-    """23502 if there are rows and the column is NULL in them."""
+    """Raise 23502 if the column is NULL in any row."""
     codec = TableCodec(table)
     old = column.position < table.next_position
 
@@ -176,7 +176,7 @@ async def refuse_nulls(c: DdlContext, table: TableDesc, column: ColumnDesc) -> N
 
 
 async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -> TableDesc:
-    """DROP COLUMN, with the indexes and constraints that use it."""
+    """Drop a column, with the indexes and constraints that use it."""
     column = table.column(action.name)
     if column is None or column.hidden:
         if action.if_exists:
@@ -187,11 +187,11 @@ async def drop_column(c: DdlContext, table: TableDesc, action: ast.DropColumn) -
     return again(c, table)
 
 
-# --- another type
+# --- type changes
 
 
 def _needs_no_rewrite(old: types.SqlType, new: types.SqlType) -> bool:
-    """Whether each stored value is one of the new type as it is."""
+    """Whether every stored value of the old type is already a valid value of the new type."""
     if old.oid == new.oid == 1700:
         return new.typmod < 0
     if {old.oid, new.oid} <= {20, 21, 23}:
@@ -202,7 +202,7 @@ def _needs_no_rewrite(old: types.SqlType, new: types.SqlType) -> bool:
 
 
 async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> TableDesc:
-    """ALTER COLUMN … TYPE: the rows are rewritten, unless every value is one of the new type already."""
+    """Run ALTER COLUMN … TYPE. The rows are rewritten unless every value is already valid in the new type."""
     old = column_of(table, action.column)
     if action.type.name in SERIAL and len(action.type.parts) == 1:
         raise sql_error("42704", f'type "{action.type.name}" does not exist')
@@ -238,7 +238,7 @@ async def set_type(c: DdlContext, table: TableDesc, action: ast.SetType) -> Tabl
 
 
 def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.SetType) -> Expr:
-    """The new value, over the table's columns."""
+    """Bind the expression that computes the column's new value from the old row."""
     binder = row_binder(c.statement(), table, "transform expressions")
     source = action.using if action.using is not None else ast.ColumnRef((new.name,))
     bound = binder.bind(source)
@@ -260,7 +260,7 @@ def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.Set
 
 
 def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc:
-    """The column with its default as one of the new type."""
+    """Return the new column, after checking that its default can be cast to the new type."""
     if old.default is None or old.sequence_id:
         return new
     st = c.statement()
@@ -288,7 +288,7 @@ def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
 
 
 async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr) -> TableDesc:
-    """The table with its rows and indexes written anew, the column with its new value."""
+    """Rewrite the table's rows and indexes with `value` in the changed column, and return the new descriptor."""
     first = await allocate_ids(c.kv, 1 + len(table.indexes))
     renewed, held = _held_again(c, _retyped(c, table, new), new.position)
     primary, *indexes = (
@@ -320,7 +320,7 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr
 
 
 def _held_again(c: DdlContext, table: TableDesc, position: int) -> tuple[TableDesc, Batch | None]:
-    """Give the index expressions that read a column their new types. Also return what computes their values."""
+    """Retype the index expressions that read a column. Also return the function that recomputes their values."""
     values = held_values(c, table, table.indexes)
     if not any(position in (table.column_at(at).generated or ALWAYS_NULL).own_columns for at in values):
         return table, None
@@ -337,7 +337,7 @@ def _held_again(c: DdlContext, table: TableDesc, position: int) -> tuple[TableDe
 def _foreign_keys_with(
     c: DdlContext, table: TableDesc, position: int
 ) -> list[tuple[TableDesc, ForeignKeyDesc]]:
-    """The foreign keys of a column and those that refer to it, each with its table."""
+    """Return the foreign keys that contain or reference a column, each with its referencing table."""
     own = [(table, key) for key in table.foreign_keys if position in key.columns]
     to_itself = [(table, key) for key in table.foreign_keys if key.table_id == table.id]
     others = [(child, key) for child, key in referring(c, table) if child.id != table.id]
@@ -348,7 +348,7 @@ def _foreign_keys_with(
 
 
 async def set_identity(c: DdlContext, table: TableDesc, action: ast.SetIdentity) -> TableDesc:
-    """ADD GENERATED … AS IDENTITY, SET GENERATED, DROP IDENTITY."""
+    """Run ADD GENERATED … AS IDENTITY, SET GENERATED or DROP IDENTITY."""
     column = column_of(table, action.column)
     named = f'column "{column.name}" of relation "{table.name}"'
     if action.add:
@@ -390,7 +390,6 @@ async def _add_identity(
 
 
 async def drop_expression(c: DdlContext, table: TableDesc, action: ast.DropExpression) -> TableDesc:
-    """DROP EXPRESSION."""
     column = column_of(table, action.column)
     if column.generated is None:
         message = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'

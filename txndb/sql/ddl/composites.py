@@ -1,4 +1,4 @@
-"""CREATE and ALTER of composite types, and what a change of a row type does to the tables that store its values."""
+"""CREATE and ALTER of composite types, and the effect of a changed row type on tables that store its values."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from txndb.sql.types.core import ROW_TYPES, element_of, format_type, type_owner
 
 
 async def create_composite(c: DdlContext, node: CreateComposite) -> str:
-    """CREATE TYPE … AS (…)."""
     c.needs("types", node.pos)
     must_be_here(c.info, node.name)
     name, here, schema_id = node.name.name, c.info.database_id, await schema_for(c, node.name, "PERMANENT")
@@ -58,7 +57,7 @@ def _with_attribute(c: DdlContext, found: TypeDesc, node: ast.ColumnDef) -> Type
 
 
 async def alter_composite(c: DdlContext, node: AlterComposite) -> str:
-    """ALTER TYPE … ADD, DROP, RENAME and ALTER ATTRIBUTE."""
+    """Run ALTER TYPE … ADD, DROP, RENAME or ALTER ATTRIBUTE."""
     found = find_stored_type(CatalogContext(c.catalog, c.info), node.name.parts)
     if found is None or not found.composite:
         c.statement().find_relation(replace(node.name, pos=0))
@@ -98,7 +97,7 @@ def _changed(c: DdlContext, found: TypeDesc, action: ast.AlterAction) -> TypeDes
 
 
 def keep_fields_in_step(c: DdlContext, before: Catalog) -> None:
-    """After any DDL: `ColumnDesc.fields` are the attributes that their types have now."""
+    """After any DDL, update `ColumnDesc.fields` to the current attributes of each column's type."""
     changed = [new for _, new in c.catalog.changes_since(before) if new is not None]
     for owner in changed:
         if isinstance(owner, TableDesc | TypeDesc):
@@ -121,7 +120,7 @@ def _mark_used(c: DdlContext, column: ColumnDesc) -> None:
 
 
 def _shape(column: ColumnDesc, path: tuple[int, ...] = ()) -> dict[tuple[int, ...], tuple[int, int]]:
-    """The type of each field at any depth, by the positions that lead to it."""
+    """Map the path of positions of each field, at any depth, to its type oid and typmod."""
     found = {path: (column.type_oid, column.typmod)}
     for field in column.fields:
         found |= _shape(field, (*path, field.position))

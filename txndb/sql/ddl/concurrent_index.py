@@ -1,14 +1,14 @@
-"""Filling an index beside writers, by many short transactions: the steps of CREATE INDEX CONCURRENTLY.
+"""The steps of CREATE INDEX CONCURRENTLY: an index backfill in short transactions while writes continue.
 
 Rae et al., "Online, Asynchronous Schema Change in F1" (VLDB 2013), §3. An index that is not `valid` is F1's write-only:
-every writer keeps it, no plan reads it. F1's delete-only state before it is not needed: the catalogue changes at one
-timestamp for all nodes (rules D1, D4), so no writer that does not know the index commits after one that does.
+every writer maintains it and no plan reads it. F1's delete-only state is not needed: the catalog changes at one
+timestamp on all nodes (rules D1, D4), so no writer that is unaware of the index commits after one that maintains it.
 
 Invariants:
 1. A step locks the rows whose entries it writes, so no entry is older than its row.
-2. The key of the next row is written in the same transaction, at the index's own prefix: whoever comes goes on there.
-3. A unique index is complete when a snapshot finds as many entries as rows. Having passed all rows is not enough: who
-   deletes a duplicate that had no entry yet deletes that of its twin.
+2. The same transaction stores the key of the next row at the index's own prefix, so any session can resume there.
+3. A unique index is complete when a snapshot finds as many entries as rows. Visiting all rows is not enough: deleting a
+duplicate row that has no entry yet deletes the entry of the other row with that key.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from txndb.txn.api import Lock, ReadView
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True):
-    """Where the next step begins, and how many rows lie before it."""
+    """A backfill checkpoint: the key at which the next step begins, and the number of rows before it."""
 
     key: bytes
     rows: int = 0
 
 
 class IndexBackfill:
-    """One index of one version of its table."""
+    """The backfill of one index, for one version of its table's descriptor."""
 
     def __init__(self, c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
         self.table = table
@@ -43,14 +43,14 @@ class IndexBackfill:
         self._place_key = index_prefix(table.id, index.id)
         held = held_values(c, table, [index])
         self._complete = with_values(table, held) if held else None
-        """Older rows lack the values of its expressions."""
+        """Computes the values of the index's expressions, which older rows lack."""
 
     async def step(self, c: DdlContext, rows_max: int) -> tuple[int, bool]:
-        """Index some more rows; how many are so far, and whether these are all."""
+        """Index the next batch of rows. Return the number of rows indexed so far, and whether the scan is done."""
         primary, txn = self._codec.primary, c.txn
         (stored,) = await txn.get([self._place_key], Lock.EXCLUSIVE)
         place = Place(b"") if stored is None else msgspec.msgpack.decode(stored, type=Place)
-        if not place.key.startswith(primary.prefix):  # or the rows were written anew since
+        if not place.key.startswith(primary.prefix):  # first step, or the table was rewritten
             place = Place(primary.start)
         lock = Lock.EXCLUSIVE if self._complete else Lock.SHARED
         pairs = await anext(txn.scan(place.key, primary.end, lock=lock, limit=rows_max), None)
@@ -77,7 +77,7 @@ class IndexBackfill:
         _put(c, writes)
 
     async def is_complete(self, view: ReadView) -> bool:
-        """After the last step: whether each row has its entry."""
+        """Check, after the last step, that every row has its entry."""
         if not self._index.unique:
             return True
         codec, index = self._codec, self._codec.secondary[0]
@@ -89,7 +89,7 @@ class IndexBackfill:
         return not lacking
 
     def end(self, c: DdlContext, *, complete: bool) -> None:
-        """Let plans read the index, or have the steps begin anew."""
+        """Delete the checkpoint. If `complete`, mark the index valid. Otherwise the backfill starts over."""
         c.txn.delete(self._place_key)
         if complete:
             valid = msgspec.structs.replace(self._index, valid=True)

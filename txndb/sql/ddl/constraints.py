@@ -1,4 +1,4 @@
-"""Constraints in ALTER TABLE: added over the rows there are, tested later, renamed, dropped."""
+"""ALTER TABLE actions on constraints: ADD, VALIDATE, ALTER, RENAME and DROP."""
 
 from __future__ import annotations
 
@@ -33,7 +33,6 @@ from txndb.sql.parse import ast
 
 
 async def add_constraint(c: DdlContext, table: TableDesc, action: ast.AddConstraint) -> TableDesc:
-    """ADD CONSTRAINT."""
     match action.constraint:
         case ast.PrimaryKey() as node:
             refuse_forms(c, node)
@@ -65,13 +64,13 @@ def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple
 
 
 def _refuse_taken(table: TableDesc, name: str) -> None:
-    """42710 if the table has a constraint of that name."""
+    """Raise 42710 if the table has a constraint with this name."""
     if name in constraint_names(table):
         raise sql_error("42710", f'constraint "{name}" for relation "{table.name}" already exists')
 
 
 def _key_name(c: DdlContext, table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
-    """The name of a new key: among relations for its index, and among the table's constraints."""
+    """Choose or check the name of a new key. It must be free among relations and the table's constraints."""
     if given is None:
         return choose_name(c, table.schema_id, parts, suffix, constraint_names(table))
     check_name_free(c, table.schema_id, given, set())
@@ -80,7 +79,7 @@ def _key_name(c: DdlContext, table: TableDesc, given: str | None, parts: list[st
 
 
 def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> IndexDesc:
-    """The index of USING INDEX, under the constraint's name."""
+    """Return the index that USING INDEX names, renamed to the constraint's name."""
     found = next((index for index in table.indexes if index.name == node.using_index), None)
     if found is None:
         known = c.catalog.index(c.info.database_id, node.using_index or "", table.schema_id)
@@ -115,7 +114,7 @@ def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Uni
 
 
 async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey) -> TableDesc:
-    """The rows are rewritten under the new key; indexes, whose entries name the key, as well."""
+    """Rewrite the rows under the new key, and the secondary indexes too, because their entries contain the key."""
     if table.has_primary_key:
         raise sql_error(
             "42P16", f'multiple primary keys for table "{table.name}" are not allowed', position=node.pos
@@ -173,7 +172,7 @@ async def _add_check(c: DdlContext, table: TableDesc, node: ast.Check) -> TableD
 
 
 def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
-    """`(rows, p, ctx) -> rows` that violate a CHECK."""
+    """Compile a function `(rows, p, ctx) -> rows` that returns the rows that violate a CHECK."""
     condition = row_binder(c.statement(), table).bind_condition(
         restore(c.catalog, check.expression, table), "CHECK"
     )
@@ -183,7 +182,7 @@ def violation_of(c: DdlContext, table: TableDesc, check: CheckDesc) -> Batch:
 
 
 def violated(table: TableDesc, check: CheckDesc) -> Exception:
-    """The error for a CHECK that a row does not pass which is there already."""
+    """Return the error for an existing row that violates a CHECK."""
     return sql_error(
         "23514",
         f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
@@ -205,14 +204,13 @@ async def _test_check(c: DdlContext, table: TableDesc, check: CheckDesc, violati
 
 
 def _refuse_missing(table: TableDesc, name: str, message: str, *, word: str = "of relation") -> None:
-    """What to say of a constraint that is not of the wanted kind, or not there."""
+    """Raise the error for a constraint that is of the wrong kind or does not exist."""
     if name in constraint_names(table):
         raise sql_error("42809", f'constraint "{name}" of relation "{table.name}" is not a {message}')
     raise sql_error("42704", f'constraint "{name}" {word} "{table.name}" does not exist')
 
 
 async def validate_constraint(c: DdlContext, table: TableDesc, action: ast.ValidateConstraint) -> TableDesc:
-    """VALIDATE CONSTRAINT."""
     for key in table.foreign_keys:
         if key.name == action.name:
             if key.valid:
@@ -234,7 +232,7 @@ async def validate_constraint(c: DdlContext, table: TableDesc, action: ast.Valid
 
 
 async def alter_constraint(c: DdlContext, table: TableDesc, action: ast.AlterConstraint) -> TableDesc:
-    """ALTER CONSTRAINT: when a foreign key is tested."""
+    """Run ALTER CONSTRAINT, which changes whether a foreign key is deferred."""
     for key in table.foreign_keys:
         if key.name == action.name:
             changed = msgspec.structs.replace(key, deferral=DEFERRALS[action.deferral])
@@ -245,7 +243,7 @@ async def alter_constraint(c: DdlContext, table: TableDesc, action: ast.AlterCon
 
 
 async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameConstraint) -> TableDesc:
-    """RENAME CONSTRAINT, with the index that implements it."""
+    """Rename a constraint, and the index that implements it."""
     if action.old not in constraint_names(table):
         raise sql_error("42704", f'constraint "{action.old}" for table "{table.name}" does not exist')
     for index in (table.primary, *table.indexes):
@@ -268,7 +266,7 @@ async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameC
 
 
 def renamed_index(table: TableDesc, index: IndexDesc, name: str) -> TableDesc:
-    """The table with an index under another name."""
+    """Return the table with one index renamed."""
     renamed = msgspec.structs.replace(index, name=name)
     if index.id == table.primary.id:
         return msgspec.structs.replace(table, primary=renamed)
@@ -280,14 +278,13 @@ def renamed_index(table: TableDesc, index: IndexDesc, name: str) -> TableDesc:
 
 
 def again(c: DdlContext, table: TableDesc) -> TableDesc:
-    """The table as it is after a change of others that may have changed it as well."""
+    """Return the table's current descriptor, which a change to other objects may have replaced."""
     found = c.catalog.by_id(table.id)
     assert isinstance(found, TableDesc)
     return found
 
 
 async def drop_constraint(c: DdlContext, table: TableDesc, action: ast.DropConstraint) -> TableDesc:
-    """DROP CONSTRAINT."""
     found = [
         Address(table.id, "foreign key", key.id) for key in table.foreign_keys if key.name == action.name
     ]

@@ -1,7 +1,7 @@
-"""What a DDL statement works with, and what it did.
+"""The context and the outcome of a DDL statement.
 
-DDL runs inside an ordinary read-write transaction (rules D2, D7, D8). It gives the changed catalogue, which the rest of
-its transaction uses at once; others see it after COMMIT, when the leases on the old version were revoked.
+DDL runs inside an ordinary read-write transaction (rules D2, D7, D8). The rest of that transaction uses the changed
+catalog at once. Other sessions see it after COMMIT, once the leases on the old version have been revoked.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ T = TypeVar("T", bound=Owned)
 
 
 class DdlContext:
-    """What a DDL statement works with: its transaction, and the catalogue as it changes."""
+    """The state of a running DDL statement: its transaction, and the catalog with its changes so far."""
 
     def __init__(
         self, kv: KV, txn: Txn, x: ExecContext, info: SessionInfo, virtual: VirtualSchemas, env: Any
@@ -44,18 +44,18 @@ class DdlContext:
         self.catalog: Catalog = x.catalog
         self.changed = False
         self.variables: Any = None
-        """What the query of CREATE TABLE … AS may name in a function, with `param_types`."""
+        """The routine variables that the query of CREATE TABLE … AS may use. Their types are in `param_types`."""
         self.param_types: Sequence[SqlType | None] = ()
         self.notices: list[tuple[str, str, str]] = []
         self.cascaded: list[str] = []
-        """What went with something else by CASCADE, for one NOTICE in the end."""
+        """The objects that CASCADE dropped. One NOTICE reports them at the end."""
         self.garbage: list[tuple[int, int]] = []
         self.unbuilt: list[tuple[int, int]] = []
-        """Tables and their indexes that are to be filled after the commit."""
+        """The (table id, index id) of each index to backfill after the commit."""
 
     @property
     def authority(self) -> AclChecker:
-        """What the current user may, by the catalogue as it is by now."""
+        """The current user's privileges, according to the catalog with the changes so far."""
         return self.info.authority(self.catalog)
 
     @property
@@ -66,17 +66,17 @@ class DdlContext:
         return found
 
     def owned(self, made: T, owner_id: int = 0) -> T:
-        """A new object as the current user's, or that role's, with the rights that such a one begins with."""
+        """Give a new object its owner, which defaults to the current user, and its initial privileges."""
         made = msgspec.structs.replace(made, owner_id=owner_id or self.info.role_id)
         if (
             self.catalog.role_or_database(made.owner_id) is None
-        ):  # noted: the role is not dropped meanwhile (D9)
+        ):  # the look-up is tracked, so the role cannot be dropped concurrently (D9)
             raise sql_error("42704", f'role "{self.info.user}" does not exist')
         return msgspec.structs.replace(made, acl=new_acl(self.database, made))
 
     @contextmanager
     def maintaining(self, table: TableDesc) -> Iterator[None]:
-        """Functions run as the table's owner; names mean what they mean to the current user."""
+        """Run functions as the table's owner, while names still resolve as they do for the current user."""
         shared, self.info = self.info, msgspec.structs.replace(self.info)
         try:
             with routines_of(self.env).nesting.maintaining(self.catalog, table.owner_id):
@@ -85,15 +85,15 @@ class DdlContext:
             self.info = shared
 
     def inspecting(self, catalog: Catalog | None = None) -> BindContext:
-        """For finding out what a kept text means, whoever asks."""
+        """Return a context that binds a stored definition as root, without row-level security policies."""
         info = msgspec.structs.replace(self.info, role_id=ROOT_ROLE_ID)
         made = BindContext(catalog or self.catalog, info, self.virtual, [], self.env)
         made.demands.with_policies = False
         return made
 
     def needs(self, what: str, position: int = 0, version: int = Since.SCHEMA_OBJECTS) -> None:
-        """0A000 while some members run a program that does not know such objects: it would not see them, or not keep
-        their rules."""
+        """Raise 0A000 until the cluster version reaches `version`. Nodes of an older release would not see such
+        objects, or would not enforce their rules."""
         if self.kv.version_in_use < version:
             raise FeatureNotSupportedError(
                 f"{what} cannot be made before all members of the cluster run this release",
@@ -102,20 +102,20 @@ class DdlContext:
             )
 
     def must_have_settled(self, table: TableDesc, what: str) -> None:
-        """55006 while a deferred constraint has still to look at the table's rows."""
+        """Raise 55006 while deferred constraint checks are pending on the table's rows."""
         if self.x.deferred.concerns(table.id):
             raise sql_error("55006", f'cannot {what} "{table.name}" because it has pending trigger events')
 
     def statement(self, catalog: Catalog | None = None) -> BindContext:
-        """For binding expressions."""
+        """Return a new context for binding expressions as the current user."""
         made = BindContext(catalog or self.catalog, self.info, self.virtual, list(self.param_types), self.env)
         made.variables = self.variables
         return made
 
     def apply(self, put: Sequence[Descriptor], dropped: Sequence[int] = ()) -> None:
-        """Change descriptors: in the transaction and in the catalogue it goes on with.
+        """Write and drop descriptors, both in the transaction and in the catalog that it continues with.
 
-        3D000 if another session dropped this one's database: what is created there would be nobody's.
+        Raise 3D000 if another session dropped the current database, because new objects would be orphaned.
         """
         if self.catalog.by_id(self.info.database_id) is None:
             raise sql_error("3D000", f'database "{self.info.database}" does not exist')
@@ -125,21 +125,19 @@ class DdlContext:
         self.changed = True
 
     def discard(self, table: TableDesc, index: IndexDesc) -> None:
-        """The index's data has no descriptor any more."""
+        """Mark the data of an index as garbage, because no descriptor names it any more."""
         self.txn.put(garbage_key(table.id, index.id), b"\x01")
         self.garbage.append((table.id, index.id))
 
     def note(self, message: str, code: str = "00000") -> None:
-        """A NOTICE."""
         self.notices.append(("NOTICE", code, message))
 
     def warn(self, message: str, code: str = "01000") -> None:
-        """A WARNING."""
         self.notices.append(("WARNING", code, message))
 
 
 class Outcome(msgspec.Struct):
-    """What a DDL statement did. `catalog` None: nothing changed."""
+    """The result of a DDL statement. `catalog` is None if nothing changed."""
 
     tag: str
     catalog: Catalog | None

@@ -1,4 +1,4 @@
-"""CREATE TABLE and CREATE INDEX: descriptors from syntax."""
+"""CREATE TABLE and CREATE DATABASE, which build descriptors from syntax."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ SERIAL = {"serial": 23, "serial4": 23, "bigserial": 20, "serial8": 20, "smallser
 _SYSTEM_COLUMNS = frozenset(SYSTEM_COLUMNS)
 _STORABLE = (16, 17, 19, 20, 21, 23, 25, 26, 700, 701, 1042, 1043, 1082, 1114, 1184, 1700, 2950)
 _STORABLE_SINCE_3 = (1186, *RANGE_ELEMENTS, *MULTIRANGES, *(oid for oid in DEFINITIONS if oid != 4072))
-"""Cluster version 3 brought these, and arrays of all."""
+"""These types, and arrays of any storable type, need cluster version 3."""
 
 
 class _Table:
@@ -67,7 +67,7 @@ class _Table:
         self.taken: set[str] = {name}
 
     def inherit(self, parents: list[TableDesc]) -> None:
-        """Their columns come before its own."""
+        """Merge in the parents' columns, which come before the table's own."""
         self.columns = merged_columns(self.c, parents, self.columns)
         places = {column.sequence_id: column.position for column in self.columns}
         self.sequences = [
@@ -82,7 +82,7 @@ class _Table:
 
 
 def choose_name(c: DdlContext, schema_id: int, parts: list[str], suffix: str, taken: set[str]) -> str:
-    """PostgreSQL's generated names: table_column_suffix, with a number if it is taken."""
+    """Generate a relation name as PostgreSQL does: table_column_suffix, with a number if that is taken."""
     name = _numbered(
         parts,
         suffix,
@@ -93,7 +93,6 @@ def choose_name(c: DdlContext, schema_id: int, parts: list[str], suffix: str, ta
 
 
 def constraint_names(table: TableDesc) -> set[str]:
-    """The names of a table's constraints."""
     keys = (table.primary, *table.indexes) if table.has_primary_key else table.indexes
     return {
         *(index.name for index in keys if index.constraint),
@@ -103,7 +102,7 @@ def constraint_names(table: TableDesc) -> set[str]:
 
 
 def constraint_name(table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
-    """The name of a new constraint that needs no index: the one given, or PostgreSQL's; 42710 if the table has it."""
+    """Return the given or a generated name for a constraint without an index. Raise 42710 if it is taken."""
     taken = constraint_names(table)
     if given is None:
         return _numbered(parts, suffix, taken.__contains__)
@@ -124,14 +123,13 @@ def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) ->
 
 
 def check_name_free(c: DdlContext, schema_id: int, name: str, taken: set[str]) -> None:
-    """42P07 if a relation has that name."""
+    """Add a relation name to `taken`, or raise 42P07 if it is in use."""
     if name in taken or c.catalog.name_taken(c.info.database_id, schema_id, name):
         raise sql_error("42P07", f'relation "{name}" already exists')
     taken.add(name)
 
 
 async def create_table(c: DdlContext, node: ast.CreateTable) -> str:
-    """CREATE TABLE."""
     if node.on_commit and node.persistence != "TEMPORARY":
         raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
     if node.tablespace not in (None, "pg_default"):
@@ -186,13 +184,13 @@ def _element(type_: SqlType) -> int:
 
 
 def is_storable(type_: SqlType) -> bool:
-    """Whether columns may have that type."""
+    """Whether a column may have this type."""
     element = _element(type_)
     return element in _STORABLE or element in _STORABLE_SINCE_3 or element >= USER_TYPES
 
 
 def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
-    """(type oid, typmod, whether SERIAL) of a column definition; 0A000 for types that cannot be stored yet."""
+    """Return a column's (type oid, typmod, is SERIAL). Raise 0A000 for a type that cannot be stored."""
     serial = SERIAL.get(node.name) if len(node.parts) == 1 else None
     if serial is not None:
         return serial, -1, True
@@ -206,7 +204,7 @@ def storable_type(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool]:
 
 
 def type_of_column(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool, int]:
-    """(type oid, typmod, whether SERIAL, id of the domain) of what a column definition says."""
+    """Return the (type oid, typmod, is SERIAL, domain id) that a column definition declares."""
     domain = find_domain(c.statement(), node)
     return (*storable_type(c, node), domain.id if domain is not None else 0)
 
@@ -214,7 +212,7 @@ def type_of_column(c: DdlContext, node: ast.TypeName) -> tuple[int, int, bool, i
 def _check_identity(
     definition: ast.ColumnDef, table: str, node: ast.Generated, type_oid: int, *, serial: bool, again: bool
 ) -> None:
-    """Refuse an identity column of another type than an integer, or with another value."""
+    """Reject an identity column that is not an integer, or that has a default or a second identity clause."""
     of = f'column "{definition.name}" of table "{table}"'
     if again:
         raise sql_error("42601", f"multiple identity specifications for {of}", position=node.pos)
@@ -228,7 +226,7 @@ def _check_identity(
 def make_column(
     c: DdlContext, table_name: str, definition: ast.ColumnDef, position: int
 ) -> tuple[ColumnDesc, bool]:
-    """A column's descriptor without its default, and whether it is SERIAL."""
+    """Return a column's descriptor without its default, and whether the column needs a sequence."""
     if definition.name in _SYSTEM_COLUMNS:
         raise sql_error("42701", f'column name "{definition.name}" conflicts with a system column name')
     if definition.name == ROWID:
@@ -275,7 +273,7 @@ def make_column(
 
 
 def _check_generated(definition: ast.ColumnDef, table: str, *, serial: bool, identity: bool) -> None:
-    """42601 for a column that is generated and has another value as well."""
+    """Raise 42601 for a generated column that also has a default or an identity."""
     place = next(one.pos for one in definition.constraints if isinstance(one, ast.Generated) and one.expr)
     what = "identity" if identity else "default" if serial else ""
     default = next((one for one in definition.constraints if isinstance(one, ast.DefaultValue)), None)
@@ -287,7 +285,7 @@ def _check_generated(definition: ast.ColumnDef, table: str, *, serial: bool, ide
 
 
 def check_collation(collation: ast.Name | None, type_oid: int) -> None:
-    """Text has the collation "C" and no other."""
+    """Reject a COLLATE clause on a type other than text, or with a collation that is not equivalent to "C"."""
     if collation is None:
         return
     if type_by_oid(type_oid).category != "S":
@@ -303,7 +301,7 @@ def check_collation(collation: ast.Name | None, type_oid: int) -> None:
 
 
 def identity_options(definition: ast.ColumnDef) -> ast.SequenceOptions | None:
-    """What GENERATED … AS IDENTITY (…) says of its sequence."""
+    """Return the sequence options of GENERATED … AS IDENTITY (…)."""
     return next((one.options for one in definition.constraints if isinstance(one, ast.Generated)), None)
 
 
@@ -317,7 +315,7 @@ def add_sequence(
     taken: set[str],
     options: ast.SequenceOptions | None = None,
 ) -> tuple[ColumnDesc, SequenceDesc]:
-    """A SERIAL or identity column's sequence and default."""
+    """Build the sequence of a SERIAL or identity column. Return the column with its default, and the sequence."""
     name = choose_name(c, schema_id, [table_name, column.name], "seq", taken)
     if options is not None and options.name is not None:
         name = options.name.name
@@ -372,7 +370,7 @@ def _add_column(table: _Table, definition: ast.ColumnDef, ids: Any) -> None:
 
 
 def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
-    """What LIKE names: a table, or the columns of a view or of one of the system's relations."""
+    """Return the source of LIKE: a table, or the columns of a view or system relation described as a table."""
     columns: tuple[ColumnDesc, ...] | None = None
     found = c.catalog.relation(c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name))
     virtual = c.virtual.find(name.schema or "pg_catalog", name.name)
@@ -392,7 +390,7 @@ def _like_source(c: DdlContext, name: ast.Name) -> TableDesc:
 
 
 def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
-    """The columns of LIKE, with what its options include."""
+    """Copy the columns of a LIKE source, with the properties that INCLUDING selects."""
     for found in source.columns:
         if found.hidden:
             continue
@@ -425,7 +423,7 @@ def _copy_columns(table: _Table, like: ast.LikeTable, source: TableDesc, ids: An
 
 
 def _copy_constraints(table: _Table, like: ast.LikeTable, source: TableDesc, ids: Any) -> None:
-    """The CHECKs and indexes of LIKE, as far as its options include them."""
+    """Copy the CHECK constraints and indexes of a LIKE source, if INCLUDING selects them."""
     if "CONSTRAINTS" in like.including:
         table.checks += [
             replace(k, expression=draft_of(table.c.catalog, k.expression, source)) for k in source.checks
@@ -485,7 +483,7 @@ def _table_constraint(table: _Table, node: ast.Constraint, ids: Any) -> None:
 
 
 def refuse_forms(c: DdlContext, node: ast.Unique | ast.PrimaryKey) -> None:
-    """0A000 for keys that are not supported, or that other members do not know."""
+    """Raise 0A000 for a form of key that is unsupported, or that needs a newer cluster version."""
     if isinstance(node, ast.PrimaryKey):
         if node.deferral:
             raise FeatureNotSupportedError("deferrable primary keys are not supported", position=node.pos)
@@ -494,7 +492,7 @@ def refuse_forms(c: DdlContext, node: ast.Unique | ast.PrimaryKey) -> None:
 
 
 def key_index(index_id: int, name: str, positions: tuple[int, ...], node: ast.Constraint) -> IndexDesc:
-    """The index of a key."""
+    """Build the index of a PRIMARY KEY or UNIQUE constraint."""
     made = IndexDesc(index_id, name, positions, (False,) * len(positions), True, True)
     if isinstance(node, ast.Unique) and (node.deferral or not node.nulls_distinct):
         made = msgspec.structs.replace(
@@ -544,13 +542,13 @@ def _check(table: _Table, node: ast.Check, columns: list[str]) -> None:
 
 
 def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:
-    """The column a generated name is made of: the only one the expression uses, else none."""
+    """Return the column for a CHECK's generated name: the only one that the expression uses, or else none."""
     found = list({n.parts[-1] for n in nodes_in(expr) if isinstance(n, ast.ColumnRef)} & set(names))
     return found if len(found) == 1 else []
 
 
 def check_name(table: str, columns: list[str], taken: set[str]) -> str:
-    """table_column_check, or table_check; numbered if taken."""
+    """Generate table_column_check or table_check, with a number if that name is taken."""
     number = 0
     while True:
         name = "_".join([table, *columns, f"check{number or ''}"])
@@ -588,7 +586,6 @@ def _finish(table: _Table, fallback_id: int) -> TableDesc:
 
 
 async def create_database(c: DdlContext, node: ast.CreateDatabase) -> str:
-    """CREATE DATABASE."""
     if c.catalog.database(node.name) is not None:
         if node.if_not_exists:
             c.note(f'database "{node.name}" already exists, skipping', "42P04")

@@ -70,15 +70,15 @@ S = TypeVar("S", bound=ast.Statement)
 
 @dataclass(frozen=True)
 class DdlStatement(Generic[S]):
-    """All that the rest of the SQL layer knows of one kind of DDL statement."""
+    """Describes one kind of DDL statement to the rest of the SQL layer."""
 
     syntax: type[S]
     run: Callable[[DdlContext, S], Awaitable[str]]
-    """It returns the command tag."""
+    """Runs the statement and returns the command tag."""
     name: str = "DDL"
-    """Messages call the statement so."""
+    """The statement's name in messages."""
     check: Callable[[DdlContext, S], None] | None = None
-    """It raises 42501 before the statement runs. Without it, `run` checks privileges as it finds its objects."""
+    """Raises 42501 before the statement runs. If it is None, `run` checks privileges as it finds its objects."""
 
 
 def _by_syntax(*statements: DdlStatement[Any]) -> dict[type, DdlStatement[Any]]:
@@ -154,7 +154,7 @@ STATEMENTS: Final = _by_syntax(
 
 
 async def _consequences(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
-    """Bring the objects that follow the changed ones up to date."""
+    """Update the objects that depend on the changed ones."""
     for _, made in c.catalog.changes_since(before):
         if isinstance(made, TableDesc | ViewDesc | TypeDesc):
             place = (made.database_id, made.name, made.schema_id)
@@ -194,7 +194,6 @@ def _maintained(c: DdlContext, node: ast.Statement) -> object:
 
 
 async def run_ddl(context: DdlContext, node: ast.Statement) -> Outcome:
-    """Run one DDL statement."""
     before = context.catalog
     node = schemas.for_its_kind(context, node)
     statement = STATEMENTS[type(node)]

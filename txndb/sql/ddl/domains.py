@@ -29,7 +29,6 @@ from txndb.sql.plan.expr import Col
 
 
 async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
-    """CREATE DOMAIN."""
     c.needs("domains", node.pos)
     must_be_here(c.info, node.name)
     schema_id = target_schema_id(c.catalog, c.info, node.name)
@@ -54,7 +53,7 @@ async def create_domain(c: DdlContext, node: ast.CreateDomain) -> str:
 
 
 def _constrained(c: DdlContext, domain: TypeDesc, constraint: ast.Constraint) -> TypeDesc:
-    """The domain with one more constraint."""
+    """Return the domain with a constraint or default added."""
     match constraint:
         case ast.NotNull():
             return msgspec.structs.replace(domain, not_null=not constraint.negated)
@@ -77,7 +76,7 @@ def _exists(domain: TypeDesc, name: str) -> SqlError:
 
 
 async def alter_domain(c: DdlContext, node: AlterDomain) -> str:
-    """ALTER DOMAIN. What it asks of values from now on is asked of all that are stored."""
+    """Run ALTER DOMAIN. New constraints are checked against all stored values."""
     old = find_type_named(c, node.name)
     if old is None or not old.base_oid:
         raise sql_error("42809", f"{node.name} is not a domain")
@@ -127,7 +126,7 @@ def _altered(c: DdlContext, domain: TypeDesc, action: ast.AlterAction) -> TypeDe
 
 
 async def _test_stored(c: DdlContext, domain: TypeDesc) -> None:
-    """Wherever its values are: in columns, their elements and their fields, also under other domains."""
+    """Check a domain's stored values: in columns, array elements and fields, and under other domains too."""
     here = c.info.database_id
     others = [replace(other, checks=(), not_null=False) for other in c.catalog.types(here)]
     st = c.statement(c.catalog.with_changes([*others, domain], ()))

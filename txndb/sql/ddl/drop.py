@@ -118,7 +118,7 @@ def _relation(c: DdlContext, node: ast.Drop, name: ast.Name) -> Descriptor | Non
 
 
 def _missing_schema(c: DdlContext, name: ast.Name, if_exists: bool) -> None:
-    """3F000 if the name's schema does not exist, which IF EXISTS forgives; 42501 for a table of the system's."""
+    """Raise 42501 for a system table, or 3F000 for a missing schema unless IF EXISTS was given."""
     if c.virtual.find(name.schema or "pg_catalog", name.name) is not None:
         raise sql_error("42501", f'permission denied: "{name.name}" is a system catalog')
     if (
@@ -153,7 +153,7 @@ def _index(c: DdlContext, name: ast.Name, if_exists: bool) -> Address | None:
 
 
 def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
-    """All that a TRUNCATE empties."""
+    """Return all the tables that a TRUNCATE empties."""
     tables: list[TableDesc] = []
     for name in node.tables:
         if maybe_table(c.catalog, c.info, name) is None:
@@ -167,7 +167,7 @@ def truncated_tables(c: DdlContext, node: ast.Truncate) -> list[TableDesc]:
 
 
 async def truncate(c: DdlContext, node: ast.Truncate) -> str:
-    """TRUNCATE: every index gets a new id, so that its old data is garbage."""
+    """Run TRUNCATE. Every index gets a new id, which turns its old data into garbage."""
     for table in truncated_tables(c, node):
         first = await allocate_ids(c.kv, 1 + len(table.indexes))
         _discard_all(c, table)
@@ -183,7 +183,7 @@ async def truncate(c: DdlContext, node: ast.Truncate) -> str:
 
 
 def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) -> list[TableDesc]:
-    """The tables to be emptied, each once, and by CASCADE those that refer to them; else these must be among them."""
+    """Deduplicate the tables and, with CASCADE, add those that reference them. Without it, these must be listed."""
     found = {table.id: table for table in tables}
     queue = list(found.values())
     for table in queue:

@@ -22,7 +22,7 @@ from txndb.sql.parse.column_names import output_name
 
 
 async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> str:
-    """CREATE TABLE; they are added to the table that is made without."""
+    """Run CREATE TABLE without its EXCLUDE constraints, then add them to the new table."""
     before = c.catalog
     others = tuple(one for one in node.constraints if not isinstance(one, ast.Exclude))
     tag = await create_table(c, replace(node, constraints=others))
@@ -35,7 +35,7 @@ async def create_table_with_exclusions(c: DdlContext, node: ast.CreateTable) -> 
 
 
 async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> TableDesc:
-    """The table with the constraint, tested over its rows."""
+    """Return the table with the exclusion constraint added, after validating its rows."""
     c.needs("exclusion constraints", node.pos)
     method = node.index.method
     if table.strategy or method not in ("btree", "hash", "gist"):
@@ -62,7 +62,7 @@ async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> T
 
 
 async def test_exclusions(c: DdlContext, table: TableDesc, indexes: Iterable[IndexDesc]) -> None:
-    """23P01 unless the rows keep those of the indexes that are such constraints."""
+    """Raise 23P01 if the rows violate an exclusion constraint among `indexes`."""
     codec, batches = TableCodec(table), []
     found = [Exclusion(codec, codec.index_codec(index.id)) for index in indexes if index.operators]
 

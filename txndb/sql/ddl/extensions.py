@@ -1,4 +1,4 @@
-"""CREATE and DROP EXTENSION: a database remembers which were asked for; their functions are built in."""
+"""CREATE and DROP EXTENSION. A database only records its extensions, because their functions are built in."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from txndb.versions import Since
 
 
 async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
-    """CREATE EXTENSION."""
     if node.name not in (*EXTENSIONS, PLPGSQL):
         raise FeatureNotSupportedError(
             f'extension "{node.name}" is not available',
@@ -31,7 +30,6 @@ async def create_extension(c: DdlContext, node: ast.CreateExtension) -> str:
 
 
 def drop_extensions(c: DdlContext, node: ast.Drop) -> str:
-    """DROP EXTENSION."""
     database = c.database
     left = list(database.extensions)
     for name in node.names:
@@ -50,7 +48,6 @@ def drop_extensions(c: DdlContext, node: ast.Drop) -> str:
 
 
 def comment_extension(c: DdlContext, name: str, text: str) -> None:
-    """Run COMMENT ON EXTENSION."""
     if name not in (*c.database.extensions, PLPGSQL):
         raise sql_error("42704", f'extension "{name}" does not exist')
     if c.kv.version_in_use < Since.DATABASE_DETAILS:

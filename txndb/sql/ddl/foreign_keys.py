@@ -1,7 +1,7 @@
-"""Foreign keys in definitions: made, tested over the rows there are, and taken away.
+"""Creating, validating and dropping foreign keys.
 
-The table that refers keeps the constraint; the table referred to keeps the ids of those that do (`referenced_by`), so
-that whoever changes its rows has looked at them (rule D9).
+The referencing table stores the constraint. The referenced table stores the ids of the referencing tables
+(`referenced_by`), so that a statement that changes its rows has looked those tables up (rule D9).
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ DEFERRALS: Final = {"": "", "IMMEDIATE": "i", "DEFERRED": "d"}
 async def add_foreign_key(
     c: DdlContext, table: TableDesc, node: ast.ForeignKey, name: str, key_id: int, *, empty: bool = False
 ) -> TableDesc:
-    """The table with the foreign key, tested over its rows unless there are none or it is NOT VALID. The other table's
-    descriptor is changed here."""
+    """Return the table with the foreign key added. Its rows are validated unless it is empty or the key is NOT VALID.
+    The change to the referenced table's descriptor is applied here."""
     c.needs("foreign keys", node.pos)
     parent = _parent(c, table, node)
     if table.strategy and not node.valid:
@@ -87,7 +87,7 @@ async def add_foreign_key(
 
 
 async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> None:
-    """23503 if a row of the table refers to none."""
+    """Raise 23503 if a row of the table has no referenced row."""
     parent = table if desc.table_id == table.id else c.catalog.by_id(desc.table_id)
     assert isinstance(parent, TableDesc)
     reference = Reference(c.catalog, table, parent, desc)
@@ -130,7 +130,7 @@ def _column(table: TableDesc, name: str) -> ColumnDesc:
 
 
 def _referenced(parent: TableDesc, node: ast.ForeignKey) -> list[ColumnDesc]:
-    """The columns referred to: those named, or the primary key."""
+    """Return the referenced columns: the listed ones, or else the primary key."""
     if node.referenced:
         return [_column(parent, name) for name in node.referenced]
     if not parent.has_primary_key:
@@ -146,7 +146,7 @@ def _check_columns(
     columns: Sequence[ColumnDesc],
     referenced: Sequence[ColumnDesc],
 ) -> None:
-    """Refuse columns that cannot be compared, or are no key."""
+    """Reject columns that cannot be compared, and referenced columns that are not a unique key."""
     positions = [column.position for column in referenced]
     if len(set(positions)) < len(positions):
         raise sql_error("42830", "foreign key referenced-columns list must not contain duplicates")
@@ -168,7 +168,7 @@ def _check_columns(
 
 
 def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
-    """42804 if the foreign key's columns can no more be compared."""
+    """Raise 42804 if the foreign key's columns can no longer be compared."""
     parent = c.catalog.by_id(key.table_id)
     assert isinstance(parent, TableDesc)
     for ours, theirs in zip(key.columns, key.referenced, strict=True):
@@ -176,7 +176,7 @@ def check_types(c: DdlContext, table: TableDesc, key: ForeignKeyDesc) -> None:
 
 
 def _must_compare(name: str, ours: ColumnDesc, theirs: ColumnDesc, position: int) -> None:
-    """42804 for columns that cannot be compared."""
+    """Raise 42804 for columns that cannot be compared."""
     child, target = column_type(ours).with_typmod(-1), column_type(theirs).with_typmod(-1)
     alike = are_alike(child, target)
     cast = None if alike else types.find_cast(child, target, "implicit")
@@ -202,11 +202,11 @@ def _changes_value(node: ast.ForeignKey) -> bool:
     )
 
 
-# --- taking them away
+# --- dropping
 
 
 def without(c: DdlContext, table: TableDesc, gone: Sequence[ForeignKeyDesc]) -> TableDesc:
-    """The table without some of its foreign keys; the tables they refer to are changed here."""
+    """Return the table without the foreign keys in `gone`. Changes to the referenced tables are applied here."""
     kept = tuple(key for key in table.foreign_keys if key not in gone)
     table = msgspec.structs.replace(table, foreign_keys=kept)
     for parent_id in dict.fromkeys(key.table_id for key in gone):
@@ -224,7 +224,7 @@ def without(c: DdlContext, table: TableDesc, gone: Sequence[ForeignKeyDesc]) -> 
 
 
 def referring(c: DdlContext, parent: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:
-    """The foreign keys to a table, with the tables that have them."""
+    """Return the foreign keys that reference a table, each with its referencing table."""
     found: list[tuple[TableDesc, ForeignKeyDesc]] = []
     for child_id in parent.referenced_by:
         child = parent if child_id == parent.id else c.catalog.by_id(child_id)

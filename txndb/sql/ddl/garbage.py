@@ -1,6 +1,6 @@
-"""Data without a descriptor: DROP, TRUNCATE and rewritten indexes leave it, with a garbage row under the system prefix.
+"""Garbage collection of index data that DROP, TRUNCATE and rewrites leave without a descriptor.
 
-It is not deleted in the transaction that left it, but in chunks afterwards.
+The DDL only writes a garbage row under the system prefix. The data is deleted afterwards, in chunks.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ WAIT_US = 1_000_000
 async def collect_garbage(
     kv: KV, chunks_max: int = 0, on_emptied: Callable[[int, int], Awaitable[None]] | None = None
 ) -> int:
-    """Delete data that no descriptor names, in chunks of a transaction each; returns the number of keys deleted.
+    """Delete data that no descriptor names, one chunk per transaction, and return the number of keys deleted.
 
-    `chunks_max` bounds the work (0: all). `on_emptied` is told the table and the index of which nothing is left.
+    `chunks_max` limits the work (0: no limit). `on_emptied` is called with the table and index id of each emptied span.
     """
     deleted = chunks = 0
     start, end = garbage_span()
@@ -38,19 +38,19 @@ async def collect_garbage(
             deleted += count or 0
             if count is not None and count < GARBAGE_CHUNK_KEYS and on_emptied is not None:
                 await on_emptied(*parse_garbage_key(found[0]))
-        except LockTimeoutError:  # it is being filled, by a transaction that may stay open for long
+        except LockTimeoutError:  # a backfill holds the lock, and its transaction may stay open for long
             start = found[0] + b"\0"
         chunks += 1
     return deleted
 
 
 async def _collect_chunk(kv: KV, row_key: bytes) -> int | None:
-    """Delete a chunk of what `row_key` names, and the garbage row after the last; how many keys. The row says where the
-    next chunk begins: from the start of the index it would read every tombstone left so far."""
+    """Delete a chunk of the index that `row_key` names, and the garbage row after the last. Return the key count. The
+    row records where the next chunk begins, so that a scan does not read the tombstones left so far."""
 
     async def delete(txn: Txn) -> int | None:
         txn.lock_wait_us = WAIT_US
-        (row,) = await txn.get([row_key], Lock.EXCLUSIVE)  # an index that is being filled has its row locked
+        (row,) = await txn.get([row_key], Lock.EXCLUSIVE)  # a running backfill holds this lock
         if row is None:
             return None
         prefix = index_prefix(*parse_garbage_key(row_key))
@@ -70,4 +70,4 @@ async def _collect_chunk(kv: KV, row_key: bytes) -> int | None:
     try:
         return await run(kv, delete, attempts_max=1)
     except RetryError:
-        return None  # no age is kept, so that whoever else wants the row goes first
+        return None  # no retry with the old priority, so competing transactions go first

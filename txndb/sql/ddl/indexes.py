@@ -1,7 +1,7 @@
-"""CREATE INDEX, and what indexes need beside columns that people made.
+"""CREATE INDEX, REINDEX, and the hidden columns that indexes need.
 
-An index over an expression is one over a hidden generated column, and the condition of a partial index is another: then
-rows, keys and uniqueness are what they are for any index. The column goes with the last index that uses it.
+An index expression is stored in a hidden generated column, and so is the predicate of a partial index. Rows, keys and
+uniqueness then work as for any other index. The column is dropped with the last index that uses it.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ _ORDERED = re.compile(
     r"|inet|cidr|(var)?bit|jsonb|array|enum|range|record)(_pattern|_minmax)?_ops"
 )
 Values = dict[int, Expr]
-"""What new columns hold, by position, over the columns there were."""
+"""The expressions that compute new columns from the existing ones, by column position."""
 
 
 async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
-    """CREATE INDEX, with the backfill in the same transaction (rule D7). CONCURRENTLY leaves that for afterwards, and
-    takes up an unfinished index of the same name and definition."""
+    """Run CREATE INDEX, with the backfill in the same transaction (rule D7). CONCURRENTLY defers the backfill until
+    after the commit, and resumes an invalid index with the same name and definition."""
     _check_method(c, node)
     old = find_table(c.catalog, c.info, node.table)
     c.must_have_settled(old, "CREATE INDEX")
@@ -83,7 +83,7 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
 
 
 def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
-    """A definition, whichever hidden columns hold its expressions."""
+    """Return an index's definition in a form that does not depend on the positions of its hidden columns."""
     names = [table.column_at(p).name for p in (*index.columns, index.where) if p >= 0]
     return names, msgspec.structs.replace(index, id=0, columns=(), where=-1, valid=True, comment="")
 
@@ -109,7 +109,7 @@ def _check_method(c: DdlContext, node: ast.CreateIndex) -> None:
 
 
 def classes_after(index: IndexDesc, before: TableDesc, after: TableDesc) -> tuple[str, ...]:
-    """An index's operator classes after columns have changed their types; an error if it cannot hold a new type."""
+    """Return an index's operator classes after a column type change. Raise if it cannot index a new type."""
     classes = []
     for position, name in zip(index.columns, index.classes or ("",) * len(index.columns), strict=True):
         default = gin_keys.classes_of(type_by_oid(before.column_at(position).type_oid))[0]
@@ -118,7 +118,7 @@ def classes_after(index: IndexDesc, before: TableDesc, after: TableDesc) -> tupl
 
 
 def _class_of(name: str, column: ColumnDesc, method: str) -> str:
-    """A column's operator class. Those of other methods than gin all order as the type does."""
+    """Resolve a column's operator class. Except for gin, every class uses the ordering of the type."""
     type_ = type_by_oid(column.type_oid)
     fitting = gin_keys.classes_of(type_)
     if not compares(type_) or (method == "gin" and not (name or fitting[0])):
@@ -133,7 +133,7 @@ def _class_of(name: str, column: ColumnDesc, method: str) -> str:
 
 
 def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[TableDesc, IndexDesc]:
-    """The table with the hidden columns that an index needs, and the index, without an id yet."""
+    """Return the table with the hidden columns that an index needs, and the index, which has no id yet."""
     table = old
     positions: list[int] = []
     names: list[str] = []
@@ -171,8 +171,8 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
 
 
 async def reindex(c: DdlContext, node: ast.Reindex) -> str:
-    """REINDEX makes the entries anew from the rows, which are the primary key's. CONCURRENTLY finishes unfinished
-    indexes and leaves the others: they have no dead space to give back."""
+    """Rebuild secondary indexes from the rows of the primary index. CONCURRENTLY finishes invalid indexes and skips the
+    others, because they have no dead space to reclaim."""
     if node.kind == "TABLE":
         table = find_table(c.catalog, c.info, node.name)
         chosen = table.indexes
@@ -216,7 +216,7 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
 
 
 def held_values(c: DdlContext, table: TableDesc, indexes: Sequence[IndexDesc]) -> Values:
-    """Return what the hidden columns of these indexes hold."""
+    """Bind the expressions of the hidden columns that these indexes use."""
     st = c.statement()
     bound = {
         column.position: bind_index_expression(
@@ -236,7 +236,7 @@ def expression_name(c: DdlContext, table: TableDesc, expression: Definition | No
 
 
 def with_values(table: TableDesc, values: Values) -> Batch:
-    """What gives the table's rows these values."""
+    """Compile a function that stores `values` in a batch of the table's rows."""
     gen = Codegen({column.position: column.position for column in table.columns}, 0)
     cells = [gen.value(values[p]) if p in values else f"r[{p}]" for p in range(table.next_position)]
     made: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
@@ -252,7 +252,7 @@ def _included(c: DdlContext, table: TableDesc, name: str, place: int) -> int:
 
 
 def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> tuple[TableDesc, int, str]:
-    """The table, the position of an element of an index there, and what it gives to the index's name."""
+    """Resolve an index element. Return the table, the column's position, and its part of a generated index name."""
     expr = element.expr
     if isinstance(expr, ast.Collate) and expr.collation.name in COLLATIONS:
         expr = expr.arg
@@ -270,7 +270,7 @@ def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> t
 
 
 def _held(c: DdlContext, table: TableDesc, expr: ast.Expr, bound: Expr, clause: str) -> tuple[TableDesc, int]:
-    """The table with a hidden column for an expression, and its position; another index may have it already."""
+    """Return the table with a hidden column for an expression, and its position. Indexes may share the column."""
     c.needs("indexes over expressions, and partial ones,", expr.pos)
     type_ = BOOL if bound.type.oid == UNKNOWN.oid else bound.type
     definition = define_over(c.statement(), table, expr, clause)
@@ -299,8 +299,8 @@ def _held(c: DdlContext, table: TableDesc, expr: ast.Expr, bound: Expr, clause: 
 
 
 async def filled(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) -> TableDesc:
-    """`new`, which has more columns than `old`, with their values in every row. The rows are written anew under another
-    id; the entries of indexes are right as they are."""
+    """Rewrite the rows of `old` with `values` filled in, and return `new` with a new primary index id. The entries of
+    secondary indexes remain valid."""
     primary = msgspec.structs.replace(new.primary, id=await allocate_ids(c.kv, 1))
     make = with_values(new, values)
     required = [column for column in new.columns if column.position in values and column.not_null]
@@ -318,7 +318,7 @@ async def filled(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) 
 
 
 def contains_nulls(table: TableDesc, column: ColumnDesc) -> Exception:
-    """The error for a NOT NULL that rows do not keep."""
+    """Return the error for existing rows that violate NOT NULL."""
     return sql_error(
         "23502",
         f'column "{column.name}" of relation "{table.name}" contains null values',
@@ -329,7 +329,7 @@ def contains_nulls(table: TableDesc, column: ColumnDesc) -> Exception:
 
 
 def without_unused(table: TableDesc) -> TableDesc:
-    """The table without hidden columns that no index uses any more."""
+    """Return the table without the hidden columns that no index uses any more."""
     used = {p for index in table.indexes for p in (*index.columns, index.where)}
     columns = tuple(
         column

@@ -1,4 +1,4 @@
-"""Tables by name, as DDL and utility statements look for them."""
+"""Table look-up by name, for DDL and utility statements."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from txndb.sql.parse import ast
 
 
 def must_be_here(info: SessionInfo, name: ast.Name) -> None:
-    """0A000 for a name in another database."""
+    """Raise 0A000 for a name in another database."""
     if name.database is not None and name.database != info.database:
         raise sql_error(
             "0A000", f'cross-database references are not implemented: "{name}"', position=name.pos
@@ -18,7 +18,7 @@ def must_be_here(info: SessionInfo, name: ast.Name) -> None:
 
 
 def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
-    """The schema of the search path where the name is taken; the first one if it is not, 0 if there is none."""
+    """Return the id of the first searched schema that has the name, else of the first that exists, else 0."""
     must_be_here(info, name)
     first = 0
     for schema in info.schemas_to_search(catalog, name.schema):
@@ -31,7 +31,7 @@ def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
 
 
 def must_own_named(catalog: Catalog, info: SessionInfo, name: ast.Name) -> Relation | None:
-    """The relation of a name, or the table of such an index, if there is one; 42501 if it is another role's."""
+    """Return the named relation, or the named index's table, if any. Raise 42501 unless the user owns it."""
     place = info.database_id, name.name, schema_id_of(catalog, info, name)
     index = catalog.index(*place)
     found = index[0] if index is not None else catalog.relation(*place)
@@ -41,7 +41,7 @@ def must_own_named(catalog: Catalog, info: SessionInfo, name: ast.Name) -> Relat
 
 
 def find_table(catalog: Catalog, info: SessionInfo, name: ast.Name) -> TableDesc:
-    """A stored table by name; 42P01."""
+    """Return the stored table with this name, or raise 42P01."""
     table = maybe_table(catalog, info, name)
     if table is None:
         raise sql_error("42P01", f'relation "{name}" does not exist', position=name.pos)
@@ -49,7 +49,7 @@ def find_table(catalog: Catalog, info: SessionInfo, name: ast.Name) -> TableDesc
 
 
 def maybe_table(catalog: Catalog, info: SessionInfo, name: ast.Name) -> TableDesc | None:
-    """A stored table by name, or None; 42809 if the name is another kind of relation's."""
+    """Return the stored table with this name, or None. Raise 42809 for another kind of relation."""
     schema_id = schema_id_of(catalog, info, name)
     found = catalog.relation(info.database_id, name.name, schema_id)
     if found is None and catalog.index(info.database_id, name.name, schema_id) is not None:

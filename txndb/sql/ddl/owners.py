@@ -1,4 +1,4 @@
-"""Giving an object to another role, and what goes with its owner."""
+"""Changes of an object's owner, and of the objects that follow it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from txndb.sql.ddl.privileges import must_create_in
 
 
 def store_rights(c: DdlContext, changed: list[Owned]) -> None:
-    """Those of the schema `public` are kept by each database."""
+    """Store changed owners and ACLs. Those of the schema `public` are stored in each database's descriptor."""
     c.apply([one for one in changed if one.id != PUBLIC_SCHEMA_ID])
     for one in changed:
         if one.id == PUBLIC_SCHEMA_ID:
@@ -29,7 +29,7 @@ def store_rights(c: DdlContext, changed: list[Owned]) -> None:
 
 
 def hand_over(c: DdlContext, found: Owned, heir: RoleDesc) -> None:
-    """Nobody can make another role the owner of what that could not have made itself."""
+    """Change an object's owner. The new owner must be a role that could have created the object."""
     may, found = c.authority, as_in(c.catalog, c.info.database_id, found)
     may.must_own(found)
     if found.owner_id == heir.id:

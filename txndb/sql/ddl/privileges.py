@@ -17,9 +17,7 @@ from txndb.sql.types.core import USER_TYPES, type_owner
 
 
 def check_comment(c: DdlContext, node: ast.Comment) -> None:
-    if (
-        node.kind != "COLUMN"
-    ):  # a column belongs to a relation or to a type, which is checked where it is found
+    if node.kind != "COLUMN":  # a column's relation or type is checked when it is looked up
         must_own(c, node.kind, node.on or node.name)
 
 
@@ -46,7 +44,7 @@ def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:
 
 
 def must_own(c: DdlContext, kind: str, name: ast.Name, *, or_its_schema: bool = False) -> None:
-    """What a statement calls so."""
+    """Raise 42501 unless the user owns the named object or, with `or_its_schema`, its schema."""
     if c.authority.superuser:
         return
     if kind in ("SCHEMA", "DATABASE", "EXTENSION", "TYPE", "DOMAIN"):
@@ -58,20 +56,20 @@ def must_own(c: DdlContext, kind: str, name: ast.Name, *, or_its_schema: bool = 
 
 
 def owns_schema(c: DdlContext, schema_id: int) -> bool:
-    """Who does may drop whatever is in it."""
+    """Whether the user owns the schema, and so may drop any object in it."""
     schema = c.catalog.by_id(schema_id)
     return isinstance(schema, SchemaDesc) and c.authority.owns(schema)
 
 
 def must_create_in(c: DdlContext, schema_id: int, role_id: int = 0) -> None:
-    """For an object that gets another name, schema or owner there."""
+    """Require CREATE on the schema of an object that is renamed, moved or given a new owner."""
     schema = c.catalog.by_id(schema_id)
     if isinstance(schema, SchemaDesc) and schema.name != c.info.temporary and not c.authority.superuser:
         c.authority.of(role_id or c.info.role_id).must_have(schema, CREATE)
 
 
 def must_allow_results(c: DdlContext, before: Catalog) -> None:
-    """USAGE on the types that objects have begun to have, and CREATE where objects were renamed or moved to."""
+    """Require USAGE on newly used types, and CREATE on the schemas of renamed or moved objects."""
     if c.info.authority(before).superuser:
         return
     for was, now in c.catalog.changes_since(before):

@@ -1,6 +1,6 @@
-"""CREATE, ALTER and DROP ROLE, and membership, by the rules of PostgreSQL 15.
+"""CREATE, ALTER and DROP ROLE, and role membership, by the rules of PostgreSQL 15.
 
-`root` stays a superuser of that name: the node's own work is done as it, and nobody can lock everybody out.
+`root` always stays a superuser with that name. Internal work runs as root, and a total lockout is impossible.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ ITERATIONS_MAX: Final = 1_000_000
 
 
 def find_role(c: DdlContext, name: str) -> RoleDesc:
-    """42704."""
+    """Return the role with this name, or raise 42704."""
     own = {CURRENT_USER: c.info.role_id, SESSION_USER: c.info.session_role_id}.get(name)
     found = c.catalog.role(name) if own is None else c.catalog.by_id(own)
     if not isinstance(found, RoleDesc):
@@ -61,7 +61,7 @@ def _must_be_free(c: DdlContext, name: str) -> None:
 
 
 def must_manage(c: DdlContext, role: RoleDesc, verb: str) -> None:
-    """Roles are managed with CREATEROLE, superusers by superusers."""
+    """Require CREATEROLE to manage a role, and superuser to manage a superuser."""
     if role.superuser:
         c.authority.must_be_superuser(f"{verb} superusers")
     if not c.authority.has_attribute("createrole"):
@@ -184,7 +184,7 @@ def _drop(c: DdlContext, role: RoleDesc) -> None:
 
 
 def _ties(found: Owned, role_id: int) -> Iterator[str]:
-    """How an object names a role."""
+    """Describe each dependency of an object on a role: ownership, privileges and policies."""
     called = f"{noun(found)} {found.name}"
     lists = [(called, found.owner_id, found.acl)]
     lists += [(f"column {one.name} of {called}", PUBLIC, one.acl) for one in getattr(found, "columns", ())]
@@ -204,7 +204,7 @@ def _ties(found: Owned, role_id: int) -> Iterator[str]:
 
 
 async def grant_role(c: DdlContext, node: GrantRole) -> str:
-    """GRANT and REVOKE of roles."""
+    """Run GRANT or REVOKE of role membership."""
     c.needs("changes of roles", node.pos)
     grantor = find_role(c, CURRENT_USER if node.grantor is None else node.grantor)
     for name in node.roles:

@@ -58,7 +58,7 @@ def _invalid(message: str, position: int = 0) -> SqlError:
 
 
 async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
-    """CREATE [OR REPLACE] FUNCTION or PROCEDURE."""
+    """Run CREATE [OR REPLACE] FUNCTION or PROCEDURE."""
     c.needs("functions", node.pos)
     must_be_here(c.info, node.name)
     schema_id = await schema_for(c, replace(node.name, pos=0), "PERMANENT")
@@ -91,7 +91,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
 
 
 async def store_routine(c: DdlContext, made: FunctionDesc, *, or_replace: bool) -> FunctionDesc:
-    """Under a new id, or that of the one it replaces."""
+    """Store a routine under a new id, or under the id of the routine that it replaces."""
     old = _same_signature(c, made)
     if old is not None:
         if not or_replace:
@@ -157,7 +157,7 @@ def _with_options(c: DdlContext, function: FunctionDesc, options: Sequence[Routi
 
 
 def _fields(c: DdlContext, function: FunctionDesc, name: str, value: Any) -> dict[str, Any]:
-    """What an option makes of the descriptor."""
+    """Return the descriptor fields that an option sets."""
     match name:
         case "body":
             return {"body": value.text, "form": value.form}
@@ -186,7 +186,7 @@ def _settings(
         settings[name] = c.info.parameters.show(name)
     else:
         settings[name] = ", ".join(map(quote_identifier, values) if name == "search_path" else values)
-    with routines_of(c.env).nesting.settings([(name, settings[name])]):  # raises for what cannot be set
+    with routines_of(c.env).nesting.settings([(name, settings[name])]):  # raises for an invalid setting
         return tuple(settings.items())
 
 
@@ -241,7 +241,7 @@ def _same_signature(c: DdlContext, function: FunctionDesc) -> FunctionDesc | Non
 
 
 def _check_replacement(old: FunctionDesc, new: FunctionDesc) -> None:
-    """What calls the old one must be able to call the new one."""
+    """Reject a replacement that would break callers of the old routine."""
     if old.kind != new.kind:
         raise sql_error("42809", "cannot change routine kind", detail=f'"{old.name}" is a {old.kind}.')
     if (old.result, old.returns_set, result_type(old)) != (new.result, new.returns_set, result_type(new)):
@@ -254,7 +254,7 @@ def _check_replacement(old: FunctionDesc, new: FunctionDesc) -> None:
 
 
 def _check_body(c: DdlContext, function: FunctionDesc) -> None:
-    """PL/pgSQL is parsed, and its declarations are looked up. SQL is planned too, unless its types are not known."""
+    """Parse PL/pgSQL and resolve its declarations. A SQL body is also planned, unless it is polymorphic."""
     st = c.statement()
     if function.language != "sql" or any(a.type_oid in resolve.POLYMORPHIC for a in function.arguments):
         bind_body(st, function, declared_call(function))
@@ -269,7 +269,7 @@ def _check_body(c: DdlContext, function: FunctionDesc) -> None:
 
 
 def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bool = False) -> FunctionDesc:
-    """The routine that ALTER or DROP names."""
+    """Return the routine that ALTER or DROP names."""
     kinds: tuple[str, ...] = ("function", "procedure", "aggregate") if kind == "ROUTINE" else (kind.lower(),)
     if or_aggregate and kind == "FUNCTION":
         kinds += ("aggregate",)
@@ -296,7 +296,7 @@ def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bo
 
 
 async def alter_routine(c: DdlContext, node: AlterRoutine) -> str:
-    """ALTER, COMMENT ON."""
+    """Run ALTER or COMMENT ON for a routine."""
     found = find_routine(c, node.kind, node.signature)
     c.authority.must_own(found)
     if node.options[0].name == "owner":

@@ -36,7 +36,6 @@ _KINDS = {"TABLE": TableDesc, "VIEW": ViewDesc, "SEQUENCE": SequenceDesc, "MATER
 
 
 async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
-    """CREATE SCHEMA."""
     owner = find_role(c, node.role or "")
     c.authority.must_be_member(owner)
     name = node.name or owner.name
@@ -66,7 +65,7 @@ def _must_not_be_reserved(name: str) -> None:
 
 
 def find_schema(c: DdlContext, name: str, *, if_exists: bool = False) -> SchemaDesc | None:
-    """A stored schema; 3F000, or a notice."""
+    """Return a stored schema. If it is missing, raise 3F000, or send a notice with `if_exists`."""
     found = c.catalog.schema(name, c.info.database_id)
     if found is None and not if_exists:
         raise sql_error("3F000", f'schema "{name}" does not exist')
@@ -76,7 +75,7 @@ def find_schema(c: DdlContext, name: str, *, if_exists: bool = False) -> SchemaD
 
 
 def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Relation | None:
-    """A relation of that kind; 42P01 or 42809."""
+    """Return the named relation. Raise 42P01 if it is missing, or 42809 if it is of another kind."""
     schema_id = schema_id_of(c.catalog, c.info, name)
     found = c.catalog.relation(c.info.database_id, name.name, schema_id)
     if found is None:
@@ -94,7 +93,7 @@ def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = F
 
 
 def for_its_kind(c: DdlContext, node: ast.Statement) -> ast.Statement:
-    """ALTER TABLE … RENAME TO renames sequences and views as well, and tools rely on that."""
+    """Turn ALTER TABLE … RENAME TO on a sequence or view into a general rename, because tools rely on that form."""
     if not isinstance(node, ast.AlterTable) or not isinstance(node.actions[0], ast.RenameTable):
         return node
     found = c.catalog.relation(
@@ -106,7 +105,7 @@ def for_its_kind(c: DdlContext, node: ast.Statement) -> ast.Statement:
 
 
 async def rename(c: DdlContext, node: ast.Rename) -> str:
-    """ALTER … RENAME TO, SET SCHEMA."""
+    """Run ALTER … RENAME TO or SET SCHEMA."""
     tag = f"ALTER {node.kind}"
     if node.kind == "SCHEMA":
         _rename_schema(c, node)
@@ -130,7 +129,7 @@ async def rename(c: DdlContext, node: ast.Rename) -> str:
         where = f' in schema "{node.new}"' if node.schema else ""
         raise sql_error("42P07", f'relation "{name}" already exists{where}')
     moved = [msgspec.structs.replace(found, name=name, schema_id=schema_id)]
-    if isinstance(found, TableDesc) and node.schema:  # its own sequences go with it
+    if isinstance(found, TableDesc) and node.schema:  # owned sequences move with the table
         owned = (one for one in c.catalog.dependents(found.id) if isinstance(one, SequenceDesc))
         moved += [msgspec.structs.replace(sequence, schema_id=schema_id) for sequence in owned]
     c.apply(moved)
@@ -163,7 +162,7 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
 
 
 def find_owned(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Owned | None:
-    """What has an owner and is no function. TABLE serves for every relation."""
+    """Find an object that has an owner, other than a routine. The kind TABLE matches every relation."""
     if kind == "DATABASE":
         database = c.catalog.database(name.name)
         if database is None:
@@ -180,7 +179,7 @@ def find_owned(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = Fa
 
 
 async def own(c: DdlContext, node: ast.Owner) -> str:
-    """ALTER … OWNER TO."""
+    """Run ALTER … OWNER TO."""
     name = node.name
     index = node.kind == "TABLE" and c.catalog.index(
         c.info.database_id, name.name, schema_id_of(c.catalog, c.info, name)
@@ -198,7 +197,6 @@ async def own(c: DdlContext, node: ast.Owner) -> str:
 
 
 async def comment(c: DdlContext, node: ast.Comment) -> str:
-    """COMMENT ON."""
     text = node.text or ""
     match node.kind:
         case "EXTENSION":

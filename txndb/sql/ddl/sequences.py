@@ -26,7 +26,6 @@ _LIMITS = {21: 2**15 - 1, 23: 2**31 - 1, 20: 2**63 - 1}
 
 
 async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
-    """CREATE SEQUENCE."""
     must_be_here(c.info, node.name)
     schema_id = await schema_for(c, node.name, node.persistence)
     name = node.name.name
@@ -45,7 +44,6 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
 
 
 async def alter_sequence(c: DdlContext, node: ast.AlterSequence) -> str:
-    """ALTER SEQUENCE."""
     found = find_object(c, "SEQUENCE", node.name, if_exists=node.if_exists)
     if found is not None:
         await alter_owned(c, found.id, node.options)
@@ -53,7 +51,7 @@ async def alter_sequence(c: DdlContext, node: ast.AlterSequence) -> str:
 
 
 async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOptions) -> None:
-    """A sequence with other options."""
+    """Change the options of the sequence with this id."""
     found = c.catalog.by_id(sequence_id)
     assert isinstance(found, SequenceDesc)
     changed = with_options(c, found, options, new=False)
@@ -80,7 +78,7 @@ def _counting(sequence: SequenceDesc) -> tuple[int, ...]:
 
 
 def sequence_state(c: DdlContext) -> SequenceState:
-    """The sequences of the session that runs the DDL."""
+    """Return the sequence state of the session that runs the DDL."""
     return cast(SequenceState, cast(CatalogContext, c.env.session).sequences)
 
 
@@ -94,7 +92,7 @@ def _check_position(sequence: SequenceDesc, value: int) -> None:
 
 
 def _tell_owner(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
-    """OWNED BY makes a column what a SERIAL one is, which is how dumps write those."""
+    """Link the OWNED BY column to its sequence like a SERIAL column, because dumps write SERIAL that way."""
     for owned, old_id, new_id in ((before, sequence.id, 0), (sequence, 0, sequence.id)):
         table = c.catalog.by_id(owned.owner_table_id) if owned is not None and owned.owner_table_id else None
         if owned is None or not isinstance(table, TableDesc):
@@ -109,8 +107,8 @@ def _tell_owner(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | No
 
 
 async def _restart(c: DdlContext, found: SequenceDesc, changed: SequenceDesc, value: int) -> None:
-    """RESTART is transactional, so the sequence gets a new id with a new counter, and no node has a block of that.
-    The counter is written at once, because nextval() reads it outside of this transaction."""
+    """Restart a sequence. RESTART is transactional, so the sequence gets a new id and a counter that no node has
+    cached. The counter is written at once, because nextval() reads it outside this transaction."""
     _check_position(changed, value)
     await sequence_state(c).cache.set(await renew_sequence(c, changed), (value, False))
 
@@ -133,7 +131,7 @@ async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
 def with_options(
     c: DdlContext, sequence: SequenceDesc, options: ast.SequenceOptions, *, new: bool
 ) -> SequenceDesc:
-    """A sequence with what was said of it; 22023 for what does not fit together."""
+    """Return the sequence with the options applied. Raise 22023 if they are inconsistent."""
     type_oid = sequence.type_oid
     if options.type is not None:
         type_oid = resolve_type_name(c.statement(), options.type).oid
@@ -146,7 +144,7 @@ def with_options(
     highest, lowest = sequence.max_value, sequence.min_value
     if new or options.no_max_value:
         highest = widest if increment > 0 else -1
-    elif highest == _LIMITS[sequence.type_oid]:  # the limits of a type follow it, others stay
+    elif highest == _LIMITS[sequence.type_oid]:  # a limit at the type's maximum follows the type
         highest = widest
     if options.no_min_value:
         lowest = None

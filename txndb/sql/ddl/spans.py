@@ -21,7 +21,7 @@ from txndb.sql.types.ordering import key_form
 
 
 def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> tuple[TableDesc, bytes, bytes]:
-    """A table's or index's table and key span."""
+    """Return the table and the key span of the named table or index."""
     if kind == "INDEX":
         found = catalog.index(info.database_id, name.name, schema_id_of(catalog, info, name))
         if found is None:
@@ -37,7 +37,7 @@ def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> t
 def split_keys(
     catalog: Catalog, info: SessionInfo, virtual: VirtualSchemas, node: ast.AlterTable, x: ExecContext
 ) -> list[bytes]:
-    """The keys at which ALTER TABLE … SPLIT AT splits: prefixes of the primary key's or index's columns."""
+    """Return the keys for ALTER TABLE … SPLIT AT. Each encodes a prefix of the index's columns."""
     table, start, _ = span_of(catalog, info, node.table, node.kind)
     codec = table_codec(catalog, table)
     place = decode_table_prefix(start)
@@ -65,8 +65,8 @@ def split_keys(
 
 
 def key_text(catalog: Catalog, key: bytes) -> str | None:
-    """A range boundary for people: NULL at the ends of the key space, `/table/index/values` inside."""
-    # The border of a zone is the start of a table, and names no index.
+    """Format a range boundary as `/table/index/values`. Return None for the ends of the key space."""
+    # A zone boundary is the start of a table, and names no index.
     place = decode_table_prefix(key) or decode_table_prefix(key + encode_int(0))
     if place is None:
         return None if key in (b"", b"\xff") else key.hex()
@@ -88,7 +88,7 @@ def key_text(catalog: Catalog, key: bytes) -> str | None:
                 if value is not None and type_.oid != 1042 and (index.classes or key_form(type_)):
                     parts.append(
                         value.hex() if isinstance(value, bytes) else str(value)
-                    )  # not the value itself
+                    )  # the key holds a derived form, not the value
                     break
                 parts.append("NULL" if value is None else types.format_text(type_, value))
     return "/" + "/".join(parts)

@@ -1,4 +1,4 @@
-"""CREATE, ALTER and DROP STATISTICS. Such an object belongs to its table, and is in that one's schema."""
+"""CREATE, ALTER and DROP STATISTICS. A statistics object belongs to its table and shares the table's schema."""
 
 from __future__ import annotations
 
@@ -39,7 +39,6 @@ def _schema(c: DdlContext, table: TableDesc) -> str:
 
 
 async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
-    """CREATE STATISTICS."""
     c.needs("statistics objects", node.pos)
     table, name = find_table(c.catalog, c.info, replace(node.table, pos=0)), node.name.name
     if node.name.schema not in (None, _schema(c, table)):
@@ -60,7 +59,7 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
 
 
 def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definition:
-    """Columns in the table's order, then expressions."""
+    """Return the definition of the listed items: columns in table order, then expressions."""
     if len(node.exprs) > COLUMNS_MAX:
         raise sql_error("54011", f"cannot have more than {COLUMNS_MAX} columns in statistics")
     binder = row_binder(c.statement(), table, "statistics expressions")
@@ -78,7 +77,7 @@ def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definiti
 
 
 async def change_statistics(c: DdlContext, node: ChangeStatistics) -> str:
-    """ALTER, COMMENT ON, DROP."""
+    """Run ALTER, COMMENT ON or DROP STATISTICS."""
     for name in node.names:
         if found := _find(c, [name.schema] if name.schema else c.info.search_path, name.name):
             table, old = found

@@ -1,6 +1,6 @@
-"""Where temporary tables are: each session that makes some has a schema for them, which it looks into first.
+"""Temporary schemas. A session that creates temporary tables gets a schema for them, which it searches first.
 
-They are tables like others, of one session; `txndb.sql.session.temporary` drops the schema when that ends.
+The tables are ordinary tables. `txndb.sql.session.temporary` drops the schema when the session ends.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ PREFIX = "pg_temp_"
 
 
 def own_schema(info: SessionInfo) -> str:
-    """The name of a session's."""
+    """Return the name of the session's temporary schema."""
     return f"{PREFIX}{info.backend_pid}_{info.incarnation}"
 
 
 async def schema_for(c: DdlContext, name: ast.Name, persistence: str) -> int:
-    """The schema that a new table goes to; the session's own is made when it is needed first."""
+    """Return the id of the schema for a new object. The session's temporary schema is created on first use."""
     if persistence != "TEMPORARY" and name.schema != "pg_temp":
         return target_schema_id(c.catalog, c.info, name)
     if name.schema not in (None, "pg_temp"):

@@ -41,7 +41,7 @@ def _trigger(owner: TableDesc | ViewDesc, name: str) -> TriggerDesc:
 
 
 def with_trigger(owner: Owner, trigger: TriggerDesc) -> Owner:
-    """The relation with a new trigger, or with one changed; 42710 if another has its name."""
+    """Return the relation with a trigger added or replaced. Raise 42710 if another trigger has its name."""
     others = without_trigger(owner, trigger).triggers
     if any(other.name == trigger.name for other in others):
         raise sql_error("42710", f'trigger "{trigger.name}" for relation "{owner.name}" already exists')
@@ -49,12 +49,10 @@ def with_trigger(owner: Owner, trigger: TriggerDesc) -> Owner:
 
 
 def without_trigger(owner: Owner, trigger: TriggerDesc) -> Owner:
-    """The relation without it."""
     return replace(owner, triggers=tuple(other for other in owner.triggers if other.id != trigger.id))
 
 
 async def create_trigger(c: DdlContext, node: CreateTrigger) -> str:
-    """CREATE [OR REPLACE] [CONSTRAINT] TRIGGER."""
     c.needs("triggers", node.pos)
     owner = _relation(c, node.table)
     _check_kind(owner, node)
@@ -141,7 +139,7 @@ def _check_transitions(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None
 
 
 _WITHOUT: Final = {"old": "INSERT", "new": "DELETE"}
-"""The event that has no such row."""
+"""The event that has no OLD row, and the one that has no NEW row."""
 
 
 def _check_when(c: DdlContext, owner: TableDesc | ViewDesc, node: CreateTrigger, condition: ast.Expr) -> None:
@@ -161,7 +159,6 @@ def _check_when(c: DdlContext, owner: TableDesc | ViewDesc, node: CreateTrigger,
 
 
 async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
-    """DROP TRIGGER."""
     try:
         owner = _relation(c, node.table)
         c.authority.must_own(owner)
@@ -174,7 +171,7 @@ async def drop_trigger(c: DdlContext, node: DropTrigger) -> str:
 
 
 async def alter_trigger(c: DdlContext, node: AlterTrigger) -> str:
-    """ALTER TRIGGER … RENAME, COMMENT ON TRIGGER."""
+    """Run ALTER TRIGGER … RENAME or COMMENT ON TRIGGER."""
     owner = _relation(c, node.table)
     c.authority.must_own(owner)
     old = _trigger(owner, node.name)
@@ -185,7 +182,7 @@ async def alter_trigger(c: DdlContext, node: AlterTrigger) -> str:
 
 
 async def enable_trigger(c: DdlContext, table: TableDesc, action: EnableTrigger) -> TableDesc:
-    """ENABLE or DISABLE TRIGGER. Foreign keys are no triggers here: ALL leaves them in force."""
+    """Run ENABLE or DISABLE TRIGGER. Foreign keys are not triggers here, so ALL leaves them in force."""
     for trigger in table.triggers if action.name is None else (_trigger(table, action.name),):
         table = with_trigger(table, replace(trigger, state=action.state))
     return table

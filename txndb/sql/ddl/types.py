@@ -1,7 +1,7 @@
-"""CREATE, ALTER and DROP of enumerated types; DROP of domains.
+"""CREATE and ALTER of enum types, and look-up and renaming of user-defined types.
 
-A value is stored as the number of its label, whose order is the labels'. Numbers are far apart, so that ALTER TYPE …
-ADD VALUE … BEFORE finds one between two; a label that is renamed keeps its number.
+An enum value is stored as its label's number, and the numbers sort in label order. They are far apart, so that ALTER
+TYPE … ADD VALUE … BEFORE finds a free one between two. A renamed label keeps its number.
 """
 
 from __future__ import annotations
@@ -18,11 +18,10 @@ from txndb.sql.parse import ast
 
 LABEL_BYTES_MAX = 63
 GAP = 1 << 32
-"""Between the numbers of labels that are made together."""
+"""The distance between the numbers of labels that are created together."""
 
 
 async def create_enum(c: DdlContext, node: ast.CreateEnum) -> str:
-    """CREATE TYPE … AS ENUM."""
     c.needs("types", node.pos)
     must_be_here(c.info, node.name)
     schema_id = target_schema_id(c.catalog, c.info, node.name)
@@ -53,7 +52,7 @@ def _check_label(label: str) -> None:
 
 
 def find_type_named(c: DdlContext, name: ast.Name, *, if_exists: bool = False) -> TypeDesc | None:
-    """A stored type; 42704, or a notice."""
+    """Return a user-defined type. If it is missing, raise 42704, or send a notice with `if_exists`."""
     must_be_here(c.info, name)
     for schema in c.info.schemas_to_search(c.catalog, name.schema):
         schema_found = c.catalog.schema(schema, c.info.database_id)
@@ -71,7 +70,7 @@ def find_type_named(c: DdlContext, name: ast.Name, *, if_exists: bool = False) -
 
 
 async def alter_enum(c: DdlContext, node: ast.AlterEnum) -> str:
-    """ALTER TYPE … ADD VALUE, RENAME VALUE."""
+    """Run ALTER TYPE … ADD VALUE or RENAME VALUE."""
     found = find_type_named(c, node.name)
     assert found is not None
     if found.base_oid or found.composite:
@@ -114,7 +113,7 @@ def _with_label(found: TypeDesc, node: ast.AlterEnum) -> list[EnumLabel]:
 
 
 async def rename_type(c: DdlContext, found: TypeDesc, name: str, schema_id: int) -> None:
-    """ALTER TYPE … RENAME TO, SET SCHEMA."""
+    """Run ALTER TYPE … RENAME TO or SET SCHEMA."""
     if c.catalog.type(c.info.database_id, name, schema_id) is not None:
         raise sql_error("42710", f'type "{name}" already exists')
     c.apply([msgspec.structs.replace(found, name=name, schema_id=schema_id)])

@@ -1,4 +1,4 @@
-"""Views, tables made of queries, and materialized views: which are tables that keep the query that fills them."""
+"""Views, CREATE TABLE AS, and materialized views, which are tables that store the query that fills them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from txndb.sql.types.core import INT8, TEXT, UNKNOWN, SqlType, element_of
 
 
 def _columns(names: list[str], types: list[SqlType], given: tuple[str, ...], what: str) -> list[ColumnDesc]:
-    """The columns of what a query makes; 42601 and 42701 for names that do not fit."""
+    """Build the columns for a query's output. Raise 42601 for too many names, or 42701 for a duplicate."""
     if len(given) > len(names):
         raise sql_error("42601", f"{what} specifies more column names than columns")
     names = [*given, *names[len(given) :]]
@@ -43,7 +43,7 @@ def _columns(names: list[str], types: list[SqlType], given: tuple[str, ...], wha
 
 
 async def create_view(c: DdlContext, node: ast.CreateView) -> str:
-    """CREATE [OR REPLACE] VIEW, CREATE MATERIALIZED VIEW."""
+    """Run CREATE [OR REPLACE] VIEW or CREATE MATERIALIZED VIEW."""
     if node.materialized:
         return await _create_materialized(c, node)
     must_be_here(c.info, node.name)
@@ -100,7 +100,7 @@ def _writable(c: DdlContext, view: ViewDesc) -> tuple[int, ...]:
 
 
 def _persistence(c: DdlContext, node: ast.CreateView, uses: Iterable[int]) -> str:
-    """A view of something temporary is temporary."""
+    """Return the view's persistence. A view that uses a temporary relation is temporary."""
     if node.persistence == "UNLOGGED":
         raise sql_error("42601", "views cannot be unlogged because they do not have storage")
     own = c.catalog.schema(c.info.temporary, c.info.database_id) if c.info.temporary else None
@@ -115,7 +115,7 @@ def _persistence(c: DdlContext, node: ast.CreateView, uses: Iterable[int]) -> st
 
 
 def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
-    """What reads the old view must be able to read the new one."""
+    """Reject a replacement that would break readers of the old view."""
     if len(columns) < len(old.columns):
         raise sql_error("42P16", "cannot drop columns from view")
     for before, after in zip(old.columns, columns, strict=False):
@@ -133,7 +133,6 @@ def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
 
 
 async def create_table_as(c: DdlContext, node: ast.CreateTableAs) -> str:
-    """CREATE TABLE … AS."""
     if node.on_commit and node.persistence != "TEMPORARY":
         raise sql_error("42P16", "ON COMMIT can only be used on temporary tables")
     schema_id = await schema_for(c, node.name, node.persistence)
@@ -154,7 +153,7 @@ async def _make(
     what: str,
     if_not_exists: bool,
 ) -> TableDesc | None:
-    """An empty table for a query's rows."""
+    """Create an empty table for a query's rows. Return None if IF NOT EXISTS skips it."""
     must_be_here(c.info, name)
     if c.catalog.name_taken(c.info.database_id, schema_id, name.name):
         if not if_not_exists:
@@ -190,7 +189,7 @@ async def _make(
 
 
 async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
-    """Insert a query's rows; how many. They are not tested against domains: an outer join may give NULL of any."""
+    """Insert a query's rows and return their count. Domains are not checked, as an outer join may yield NULL."""
     c.apply([replace(table, columns=tuple(replace(column, domain_id=0) for column in table.columns))])
     insert = ast.Insert(ast.Name((table.name,), oid=table.id), None, (), (), query)
     st = c.statement()
@@ -218,7 +217,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
 
 
 async def refresh(c: DdlContext, node: ast.Refresh) -> str:
-    """REFRESH MATERIALIZED VIEW: its rows are made anew under new index ids."""
+    """Run REFRESH MATERIALIZED VIEW, which rebuilds the rows under new index ids."""
     found = find_object(c, "MATERIALIZED VIEW", node.name)
     assert isinstance(found, TableDesc)
     indexes = (found.primary, *found.indexes)
