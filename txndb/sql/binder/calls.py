@@ -1,4 +1,4 @@
-"""Binding of calls of the functions and procedures that users made, and of those whose result is of a row's type."""
+"""Binds calls of user-defined functions and procedures, and of built-ins whose result has a row's type."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from txndb.sql.types.nested.records import class_of
 
 
 class CallBinder(Protocol):
-    """What this needs of the binder of expressions."""
+    """The part of the expression binder that calls need."""
 
     st: BindContext
     applies: list[Any]
@@ -44,25 +44,25 @@ class CallBinder(Protocol):
         """Bind one expression."""
 
     def in_domain(self, value: Expr, domain_id: int) -> Expr:
-        """The value, tested."""
+        """Wrap a value in the checks of a domain."""
 
 
 class RoutineCall(msgspec.Struct, frozen=True):
-    """A function with the types it has in one call. Compiled expressions call it with the values of its inputs."""
+    """A routine with the concrete types of one call. Compiled expressions call it with the input values."""
 
     function_id: int
     types: tuple[SqlType, ...]
-    """Of all parameters."""
+    """The types of all parameters."""
     result: SqlType
     written: tuple[int, ...] = ()
-    """Of a procedure: for each output, which argument of the call is for it; -1 for none."""
+    """For each output of a procedure, the position of its argument in the call, or -1 if it has none."""
 
     def __call__(self, ctx: Any, *values: Any) -> Any:
         return ctx.routines.call(self, values)
 
 
 def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = type_by_oid) -> SqlType:
-    """What it returns: several outputs make a row."""
+    """Return a routine's result type. Several output parameters form a row."""
     outputs = function.outputs
     if len(outputs) > 1 or (outputs and function.procedure):
         return row_type((concrete(a.type_oid), a.name or f"column{at}") for at, a in enumerate(outputs, 1))
@@ -72,8 +72,8 @@ def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = typ
 def bind_routine(
     binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None = None, *, procedure: bool = False
 ) -> Expr | None:
-    """A call, a `SetCall` if it returns a set; None if it means a function of the system's. `defined`: the row that a
-    column definition list asks for."""
+    """Bind a call of a user-defined routine, as a `SetCall` if it returns a set. Return None for a built-in function.
+    `defined` is the row type of a column definition list."""
     st = binder.st
     if node.name[-1] in _POPULATING and len(node.args) == 2 and node.oid <= 0:
         return _populate(binder, node, defined)
@@ -113,7 +113,7 @@ def bind_routine(
             for oid, arg in zip(found.args, args, strict=True)
         ]
         resolver.calls[node.pos] = function.id, casts
-    if function.aggregate or node.pos:  # the privilege on the others is checked when they are called
+    if function.aggregate or node.pos:  # other calls check EXECUTE when they run
         st.demands.functions.append(function)
     return _call(binder, node, function, found, args, defined)
 
@@ -161,7 +161,7 @@ def _call(
 
 
 def _as_set(call: Expr, node: ast.FunctionCall) -> SetCall:
-    """Of a call that gives a list of rows of one column."""
+    """Wrap a call that returns a list of one-column rows as a set-returning call."""
     return SetCall(call.type, CATALOG_ROWS, (call,), ((call.type, node.name[-1]),), node.pos)
 
 
@@ -178,7 +178,7 @@ _POPULATING: Final = {
 
 
 def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | None) -> Expr:
-    """json_populate_record and its kin."""
+    """Bind json_populate_record, json_populate_recordset and their jsonb variants."""
     name = node.name[-1]
     base, text = (binder.bind(arg) for arg in node.args)
     if not can_coerce(text.type.oid, _POPULATING[name]):
@@ -203,14 +203,14 @@ def _populate(binder: CallBinder, node: ast.FunctionCall, defined: SqlType | Non
 
 
 def has_side_effects(exprs: Iterable[Expr]) -> bool:
-    """Whether they call a volatile function of the session or of a user. Hidden row ids do not count."""
+    """Whether the expressions call a volatile session or user-defined function. Hidden row ids do not count."""
     calls = (node for expr in exprs for node in walk(expr) if isinstance(node, Call))
     return any(call.volatility == "v" and call.needs == "session" and call.name != ROWID for call in calls)
 
 
 def gives_whole_result(catalog: Catalog, output: Sequence[SqlType] | None, result: SqlType) -> bool:
-    """Whether the last statement of an SQL function has its result in one column, and not a field in each; 42P13 if
-    it has neither."""
+    """Whether the last statement of a SQL function returns the whole result in one column, as opposed to one field per
+    column. Raise 42P13 if it does neither."""
 
     def mismatch(detail: str) -> SqlError:
         return sql_error(

@@ -1,4 +1,4 @@
-"""What a change of a family needs of each member: its constraints, its generated columns, its keys."""
+"""Binds the constraints, generated columns and keys that DML needs for each partition or inheritance child."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from txndb.sql.types.core import TEXT
 
 
 def bind_members(st: BindContext, bound: BoundDml) -> InheritancePlan:
-    """For a statement that is bound against a stand-in."""
+    """Bind the per-table plans of a statement that was bound against the hierarchy's append relation."""
     table = table_of(st.catalog, bound.table.id)
     exprs = over_columns(st, bound.table, bound.columns)
     levels = levels_of(exprs, table)
@@ -62,7 +62,7 @@ def _member(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPlan:
 
 
 def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> Iterator[tuple[str, Expr]]:
-    """Those of the table that is named, over a member's row: its triggers may have changed that."""
+    """Yield the named table's policy checks over a child's row, which the child's triggers may have changed."""
     own = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
     same: dict[int, Expr] = {col.id: own[col.name] for col in bound.columns[:-2]}
     same[bound.columns[-2].id] = Const(bound.columns[-2].type, table.id)
@@ -72,7 +72,7 @@ def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> It
 
 
 def _is_part(catalog: Catalog, table: TableDesc, index: IndexDesc, wanted: Collection[int]) -> bool:
-    """Whether it is a part of one of these indexes."""
+    """Whether the index is a partition, at any depth, of one of the `wanted` indexes."""
     above = index_above(catalog, table, index)
     return above is not None and (
         above.id in wanted or _is_part(catalog, parents_of(catalog, table)[0], above, wanted)

@@ -1,9 +1,9 @@
-"""Coercion of bound expressions, and type names to types.
+"""Coerces bound expressions, and resolves type names.
 
-An untyped literal is read by its type's input function here, and an error has the literal's position; where reading
-needs the session (time zone, catalogue names) it becomes a cast evaluated when the plan runs. A cast of a typed
-constant that fails is left to be evaluated when it is reached, and its error has no position, as in PostgreSQL. An
-untyped parameter takes the first type asked of it.
+An untyped literal is parsed here by its type's input function, and an error has the literal's position. If parsing
+needs the session (time zone, catalog names), it becomes a cast that runs with the plan. A failing cast of a typed
+constant is deferred until it is reached, and its error has no position, as in PostgreSQL. An untyped parameter takes
+the first type that it is coerced to.
 """
 
 from __future__ import annotations
@@ -42,27 +42,27 @@ from txndb.sql.types.core import (
 from txndb.sql.types.datetime.interval import fields_typmod
 
 MOMENTS = frozenset((1082, 1114, 1184, 1266, 3908, 3910, 3912, 4533, 4534, 4535))
-"""Dates, timestamps, their ranges and timetz: how they are read depends on the session and the time."""
+"""Dates, timestamps, their ranges and timetz, whose parsing depends on the session and the current time."""
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
 
 
 def type_display(type_: SqlType) -> str:
-    """A type's name in messages."""
+    """Return a type's name as messages show it."""
     return str(type_.base)
 
 
 def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, position: int = 0) -> Expr:
-    """The expression as `target`; 42846 (42804 in assignments) if there is no cast in that context."""
+    """Coerce an expression to `target`. Without a cast, raise 42846 in an explicit context and else 42804."""
     yield_point()
     source = expr.type
     if source == target:
         return expr
     st.resolves_names |= names_objects(target)
     if context == "e" and source.oid == target.oid and target.typmod < 0:
-        # the value stays, its modifier is forgotten
+        # Keep the value and drop its type modifier.
         return relabel(expr, target)
     if context == "e" and target.oid in resolve.POLYMORPHIC and can_coerce(source.oid, target.oid):
-        return expr  # it is of its own type, as an argument would be
+        return expr  # it keeps its own type, as an argument would
     if source.oid == UNKNOWN.oid:
         done = _coerce_unknown(st, expr, target, context, position)
         if done is not None:
@@ -87,7 +87,7 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
 
 
 def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, position: int) -> Expr:
-    """A row value of no named type, field by field."""
+    """Coerce an anonymous record to a composite type, field by field."""
     wanted = fields_of(st.catalog, target)
 
     def refused(detail: str) -> SqlError:
@@ -95,7 +95,7 @@ def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, pos
 
     def field(value: Expr, type_: SqlType) -> Expr:
         if isinstance(value, Const | Param) and value.type.oid == TEXT.oid:
-            value = coerce(st, value, type_.base, "e")  # ROW made text of what had no type
+            value = coerce(st, value, type_.base, "e")  # ROW() turned an untyped value into text
         if (
             type_.category != "C"
             and find_cast(value.type, type_, _CONTEXTS[context]) is None
@@ -139,13 +139,13 @@ def _coerce_unknown(st: BindContext, expr: Expr, target: SqlType, context: str, 
     if isinstance(expr, Const) and expr.value is None:
         return Const(target, None)
     if isinstance(expr, Untyped) and target.typmod >= 0 and target.oid != INTERVAL.oid:
-        # the modifier is applied by a second cast: its error has no position
+        # A second cast applies the modifier, so that its error has no position.
         return coerce(st, coerce(st, expr, target.base, context), target, context, position=position)
     return None
 
 
 def apply_cast(expr: Expr, target: SqlType, cast: Cast) -> Expr:
-    """A cast as a call; evaluated now when it is of a constant and needs nothing."""
+    """Build the call of a cast. An immutable cast of a constant is evaluated now."""
     if cast.fn is None:
         return retype(expr, target)
     fn = cast.fn
@@ -172,7 +172,7 @@ def apply_cast(expr: Expr, target: SqlType, cast: Cast) -> Expr:
 
 
 def _located(fn: Callable[..., Any], position: int) -> Callable[..., Any]:
-    """The function, whose errors have a position."""
+    """Wrap a function so that its errors get a position."""
 
     def read(*values: Any) -> Any:
         try:
@@ -189,7 +189,7 @@ def _same(value: object) -> object:
 
 
 def retype(expr: Expr, target: SqlType) -> Expr:
-    """The same value under another type."""
+    """Return the same value under another type."""
     if isinstance(expr, Const):
         return Const(target, expr.value)
     if expr.type.oid == target.oid and target.typmod < 0 and not isinstance(expr, Param):
@@ -203,7 +203,7 @@ def relabel(expr: Expr, target: SqlType) -> Call:
 
 
 def common_type(types: Sequence[SqlType], what: str, *, position: int = 0) -> SqlType:
-    """The type that several expressions meet in. Beside a literal it has no modifier: 'a' is not padded."""
+    """Resolve the common type of several expressions. An untyped literal drops the modifier: 'a' is not padded."""
     try:
         found = resolve.common_type(types, what)
     except TxndbError as error:
@@ -213,7 +213,7 @@ def common_type(types: Sequence[SqlType], what: str, *, position: int = 0) -> Sq
 
 
 def unify(st: BindContext, exprs: list[Expr], what: str, *, positions: Sequence[int] = ()) -> list[Expr]:
-    """All expressions as their common type. `positions` are theirs: an error names the first that does not fit."""
+    """Coerce expressions to their common type. An error has the position of the first that does not fit."""
     types = [e.type for e in exprs]
     target = TEXT
     if any(t.oid != UNKNOWN.oid for t in types):
@@ -222,7 +222,7 @@ def unify(st: BindContext, exprs: list[Expr], what: str, *, positions: Sequence[
         except TxndbError as error:
             error.position = error.position or _misfit(types, what, positions)
             raise
-    # "e" forgets a modifier that the others do not have
+    # The explicit context drops a modifier that the other expressions do not have.
     return [coerce(st, e, target, "e" if e.type.oid == target.oid else "i") for e in exprs]
 
 
@@ -236,7 +236,7 @@ def _misfit(types: Sequence[SqlType], what: str, positions: Sequence[int]) -> in
 
 
 def resolve_type_name(st: BindContext, name: ast.TypeName) -> SqlType:
-    """Return the type that a statement names, or the type below a domain. Raise 42704 if there is none."""
+    """Return the type that a statement names, or a domain's base type. Raise 42704 if there is none."""
     domain = find_domain(st, name)
     if not name.oid:
         found = _named_type(st, name)
@@ -279,7 +279,7 @@ def _named_type(st: BindContext, name: ast.TypeName) -> SqlType:
 
 
 def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
-    """A user's type, or the one below a domain; the system's come first."""
+    """Find a user-defined type, or a domain's base type. Built-in types take precedence."""
     if name.parts[0] == "pg_catalog" or (len(name.parts) == 1 and is_core_type(name.name)):
         return None
     catalog, info = st.catalog, st.info
@@ -300,14 +300,14 @@ def _stored_type(st: BindContext, name: ast.TypeName) -> SqlType | None:
 
 
 def retyped(st: BindContext, expr: Expr) -> Expr:
-    """A parameter that was without a type when it was bound, with the one that it has got since."""
+    """Give a parameter that was untyped when it was bound the type that has been inferred since."""
     if isinstance(expr, Param) and expr.type.oid == UNKNOWN.oid and expr.index < len(st.param_types):
         return Param(st.param_types[expr.index] or expr.type, expr.index)
     return expr
 
 
 def coerce_explicitly(st: BindContext, expr: Expr, target: SqlType) -> Expr:
-    """As PL/pgSQL assigns: by the cast for assignments, or else through the value's text."""
+    """Coerce as a PL/pgSQL assignment does: with an assignment cast, or else through text."""
     source = expr.type
     if not can_coerce(source.oid, target.oid) and find_cast(source, target, "assignment") is None:
         text = Call(

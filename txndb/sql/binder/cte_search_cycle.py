@@ -30,7 +30,7 @@ from txndb.sql.types.ordering import group_key
 
 
 class SearchCycleColumns:
-    """The further columns of one common table, whose own ones are called `names`."""
+    """The columns that SEARCH and CYCLE add to a CTE, whose own columns are called `names`."""
 
     def __init__(self, exprs: ExprBinder, table: ast.CommonTable, names: list[str]) -> None:
         self._st = exprs.st
@@ -60,7 +60,7 @@ class SearchCycleColumns:
             self.names.append(name)
 
     def passing_on(self, body: ast.QueryBody) -> ast.QueryBody:
-        """The second query, giving the parent's further columns behind its own."""
+        """Rewrite the recursive term to output the parent row's added columns after its own columns."""
         if isinstance(body, ast.Query):
             return msgspec.structs.replace(body, body=self.passing_on(body.body))
         if not isinstance(body, ast.Select):
@@ -85,7 +85,7 @@ class SearchCycleColumns:
         )
 
     def extended(self, plan: Logical) -> Logical:
-        """Either query with the further columns of its own rows."""
+        """Extend either term with the added columns of its own rows."""
         own, parent = plan.columns[: len(self._own)], plan.columns[len(self._own) :]
         search, cycle = self._table.search, self._table.cycle
         made: list[Expr] = []

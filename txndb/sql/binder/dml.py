@@ -1,7 +1,10 @@
-"""Binding of INSERT, UPDATE and DELETE.
+"""Binds INSERT, UPDATE and DELETE.
 
-INSERT's source gives complete stored rows (one value per position, defaults filled in); UPDATE's and DELETE's input
-rows begin with the stored row of the target, which is therefore always the leftmost scan.
+    DELETE FROM t WHERE a = 1
+    => BoundDml(kind="DELETE", input=Filter(Scan(t), a = 1))
+
+INSERT's source yields complete stored rows (one value per position, defaults filled in). The input rows of UPDATE and
+DELETE begin with the stored row of the target, which is therefore always the leftmost scan.
 """
 
 from __future__ import annotations
@@ -76,7 +79,6 @@ class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
 
 
 def column_type(column: ColumnDesc) -> SqlType:
-    """A column's type with its modifier."""
     return type_by_oid(column.type_oid).with_typmod(column.typmod)
 
 
@@ -110,7 +112,7 @@ def _next_rowid(context: Any, floor: int) -> int:
 
 
 def default_of(st: BindContext, column: ColumnDesc) -> Expr:
-    """A column's default value as an expression."""
+    """Bind a column's default value."""
     if is_rowid(column):
         st.has_effects = True
         return Call(INT8, ROWID, (), partial(_next_rowid, floor=column.floor), None, False, "v", "session")
@@ -130,7 +132,7 @@ def default_of(st: BindContext, column: ColumnDesc) -> Expr:
 
 
 def bind_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Expr:
-    """An expression as a column's default value."""
+    """Bind an expression as the default value of a column."""
     binder = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions")
     resolves_names, value = st.resolves_names, assign(st, binder.bind(expr), column, start_of(expr))
     st.resolves_names = resolves_names  # An insert into a serial column must not wait for unrelated DDL.
@@ -144,7 +146,7 @@ def next_value(sequence_id: int) -> Definition:
 
 
 class DmlBinder:
-    """Binds one data-changing statement."""
+    """Binds one DML statement."""
 
     target: ChangeTarget
 
@@ -155,7 +157,6 @@ class DmlBinder:
     # --- INSERT
 
     def insert(self, node: ast.Insert) -> BoundDml:
-        """INSERT."""
         table = self.aim(node.table, node.with_, "INSERT")
         source = self._insert_source(table, node)
         alias = node.alias or node.table.name
@@ -186,13 +187,13 @@ class DmlBinder:
         )
 
     def aim(self, name: ast.Name, with_: tuple[ast.CommonTable, ...], event: str) -> TableDesc:
-        """Find the statement's target; the table that is changed."""
+        """Resolve the statement's target, and return the table that it modifies."""
         self.st.define(with_, Scope())
         self.target = ChangeTarget(self.queries, name, event)
         return self.target.table
 
     def insert_columns(self, node: ast.Insert, width: int) -> list[ColumnDesc]:
-        """The columns that are given values, `width` a row."""
+        """Return the target columns of an INSERT whose rows have `width` values."""
         names = node.columns or tuple(self.target.columns)[:width]
         found: list[ColumnDesc] = []
         for at, name in enumerate(names):
@@ -216,7 +217,7 @@ class DmlBinder:
         plain = not (query.order_by or query.limit or query.offset or query.with_)
         if isinstance(query.body, ast.Values) and plain:
             return self._insert_values(query.body, cols, node)
-        self.insert_columns(node, 0)  # their errors come first
+        self.insert_columns(node, 0)  # errors in the column list come first
         plan, _ = self.queries.bind_query(query, Scope(), keep_unknown=True)
         targets, places = (
             self.insert_columns(node, len(plan.columns)),
@@ -247,7 +248,7 @@ class DmlBinder:
         return ValuesRows(cols, tuple(rows))
 
     def _written_out(self, row: Sequence[ast.Expr]) -> Iterator[ast.Expr]:
-        """`(value).*` as its fields."""
+        """Expand each `(value).*` into its fields."""
         for value in row:
             if isinstance(value, ast.FieldSelect) and value.field == "*":
                 fields = self.queries.exprs(Scope(), "VALUES").expand_star(value) or ()
@@ -258,7 +259,7 @@ class DmlBinder:
     def values_row(
         self, node: ast.Insert, targets: list[ColumnDesc], row: Sequence[ast.Expr], exprs: ExprBinder
     ) -> tuple[Expr, ...]:
-        """The stored row for one of VALUES."""
+        """Bind one row of VALUES as a complete stored row."""
         self._check_width([value.pos for value in row], targets, node)
         for part, value in zip(node.parts, row, strict=False):
             _refuse_default(part, value)
@@ -274,7 +275,7 @@ class DmlBinder:
         values: Iterable[tuple[int, Expr, int]],
         exprs: ExprBinder,
     ) -> tuple[Expr, ...]:
-        """`values`: the number of a target, what it is given, and where that is written."""
+        """Build a stored row. Each of `values` is (index into `targets`, value, position in the SQL text)."""
         given: dict[int, Expr] = {}
         partly: set[int] = set()
         for at, value, place in values:
@@ -298,7 +299,7 @@ class DmlBinder:
         )
 
     def _check_width(self, places: list[int], targets: list[ColumnDesc], node: ast.Insert) -> None:
-        """42601 unless there are as many expressions (at `places`) as columns."""
+        """Raise 42601 unless there are as many expressions (at `places`) as columns."""
         if node.columns and len(places) < len(targets):
             position = node.column_positions[len(places)]
             raise sql_error("42601", "INSERT has more target columns than expressions", position=position)
@@ -307,7 +308,7 @@ class DmlBinder:
             raise sql_error("42601", "INSERT has more expressions than target columns", position=position)
 
     def _stored(self, table: TableDesc, given: dict[int, Expr]) -> tuple[Expr, ...]:
-        """One expression per position: what is given, else the default."""
+        """Return one expression per column position: the given value, or else the default."""
         live = {c.position: c for c in table.columns}
         row: list[Expr] = []
         for position in range(table.next_position):
@@ -356,7 +357,7 @@ class DmlBinder:
                     "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
                 )
         for index in table.indexes:
-            self.st.calls |= bool(index.operators)  # each row reads what those before it wrote
+            self.st.calls |= bool(index.operators)  # each row must see the writes of earlier rows
             if index.operators and index.name == node.constraint:
                 if node.action != "NOTHING":
                     raise sql_error("42809", "ON CONFLICT DO UPDATE not supported with exclusion constraints")
@@ -409,7 +410,6 @@ class DmlBinder:
     # --- UPDATE and DELETE
 
     def update(self, node: ast.Update) -> BoundDml:
-        """UPDATE."""
         table = self.aim(node.table, node.with_, "UPDATE")
         alias = node.alias or node.table.name
         scan = self.target.rows(alias)
@@ -419,7 +419,7 @@ class DmlBinder:
         plan = exprs.take_applies(plan)
         returning, names = self._returning(node.returning, scope)
         assigned = frozenset(position for position, _ in assignments)
-        if table.triggers:  # they may assign to any
+        if table.triggers:  # triggers may assign to any column
             assigned = frozenset(column.position for column in table.columns)
         generated = self.generated(table, scan.columns, assigned)
         written = assigned | {position for position, _ in generated}
@@ -439,7 +439,6 @@ class DmlBinder:
         )
 
     def delete(self, node: ast.Delete) -> BoundDml:
-        """DELETE."""
         table = self.aim(node.table, node.with_, "DELETE")
         alias = node.alias or node.table.name
         scan = self.target.rows(alias, Lock.UPDATE)
@@ -474,7 +473,7 @@ class DmlBinder:
     def assignments(
         self, nodes: tuple[ast.Assignment, ...], exprs: ExprBinder, own: Scope
     ) -> tuple[tuple[int, Expr], ...]:
-        """By position; `own` has the target's columns alone."""
+        """Bind a SET list as (column position, value) pairs. The scope `own` has only the target's columns."""
         made: dict[int, Expr] = {}
         partly: set[int] = set()
         for node in nodes:
@@ -512,7 +511,7 @@ class DmlBinder:
         return tuple(self._whole(made, partly).items())
 
     def _assigned(self, node: ast.Assignment, exprs: ExprBinder) -> Iterator[tuple[Expr | None, int]]:
-        """The value for each of its columns, None for DEFAULT, and where it is written."""
+        """Yield the value of each assigned column, or None for DEFAULT, with its position in the SQL text."""
         given = node.value
         if not (node.multiple and isinstance(given, ast.ScalarSubquery)):
             for item in given.items if node.multiple and isinstance(given, ast.RowExpr) else (given,):
@@ -530,7 +529,7 @@ class DmlBinder:
     def _part(
         self, column: ColumnDesc, target: ast.Expr, value: Expr, place: int, exprs: ExprBinder, old: Expr
     ) -> Expr:
-        """The new value of a column of which an element, a slice or a field is assigned, maybe after others."""
+        """Return a column's new value after an assignment to an element, slice or field of `old`."""
 
         def value_as(type_: SqlType) -> Expr:
             return assign(
@@ -540,7 +539,7 @@ class DmlBinder:
         return with_part(exprs, target, old, value_as)
 
     def _whole(self, values: dict[int, Expr], partly: set[int]) -> dict[int, Expr]:
-        """A domain judges a column when all its parts are assigned."""
+        """Check the domains of partly assigned columns, now that all their parts are assigned."""
         for position in sorted(partly):
             values[position] = assign(self.st, values[position], self.target.table.column_at(position))
         return values
@@ -548,13 +547,13 @@ class DmlBinder:
     # --- shared
 
     def condition(self, node: ast.Expr, exprs: ExprBinder, what: str) -> Expr:
-        """One with its subqueries inside it."""
+        """Bind a condition with its subqueries inlined."""
         return inlined(self.st, exprs.applies, exprs.bind_condition(node, what))
 
     def in_place(
         self, exprs: ExprBinder, values: tuple[tuple[int, Expr], ...]
     ) -> tuple[tuple[int, Expr], ...]:
-        """Values by position, with their subqueries inside them."""
+        """Inline the subqueries of (column position, value) pairs."""
         made = all_inlined(self.st, exprs.applies, [value for _, value in values])
         return tuple(zip([position for position, _ in values], made, strict=True))
 
@@ -565,7 +564,7 @@ class DmlBinder:
         return scope
 
     def checks(self, table: TableDesc, columns: tuple[Col, ...]) -> tuple[tuple[str, Expr], ...]:
-        """The CHECK constraints over the table's columns."""
+        """Bind the table's CHECK constraints and its partition constraint over `columns`."""
         if not table.checks and table.bound is None:
             return ()
         exprs = ExprBinder(
@@ -582,7 +581,7 @@ class DmlBinder:
     def generated(
         self, table: TableDesc, columns: tuple[Col, ...], assigned: Collection[int] | None = None
     ) -> tuple[tuple[int, Expr], ...]:
-        """What the generated columns hold, over the table's columns; those alone that depend on what is assigned."""
+        """Bind the generated columns' expressions. With `assigned`, return only those that depend on it."""
         found = [(column, column.generated) for column in table.columns if column.generated is not None]
         if not found or is_append_rel(table):
             return ()
@@ -593,7 +592,7 @@ class DmlBinder:
             (c.position, assign(self.st, exprs.bind(restore(self.st.catalog, value, table)), c))
             for c, value in found
         ]
-        # All are computed at once: an index's expression takes what a generated column will hold, not what it held.
+        # All are computed at once, so an index expression must use a generated column's new value, not its old one.
         positions = {col.id: c.position for c, col in zip(table.columns, columns, strict=True)}
         made = dict(bound)
         bound = [
@@ -602,7 +601,7 @@ class DmlBinder:
         ]
         if not any(value.text for _, value in found):  # older nodes rely on values outside the predicates
             bound = list(guarded_by_predicates(table, dict(bound)).items())
-        # While an index is being built, a row may lack its values yet, and move to where the building has been.
+        # During an index backfill, a row may still lack its values and move to a key that the backfill has passed.
         if assigned is None or not all(index.valid for index in table.indexes):
             return tuple(bound)
         ids = {col.id for c, col in zip(table.columns, columns, strict=True) if c.position in assigned}
@@ -636,7 +635,7 @@ _GENERATED = 'Column "{}" is a generated column.'
 
 
 def _takes_value(column: ColumnDesc, overriding: str | None) -> bool:
-    """Whether INSERT stores the value given for a column; 428C9 where none may be given."""
+    """Whether INSERT stores the value given for a column. Raise 428C9 if no value may be given."""
     if column.generated is not None:
         raise sql_error(
             "428C9",

@@ -1,6 +1,6 @@
-"""A bound data change with the rights that it demands, and under the policies of its table.
+"""Adds the required privileges and the row-level security policies to a bound DML statement.
 
-That comes last, for the policies of SELECT count only if the statement reads a column of its target.
+This step comes last, because SELECT policies apply only if the statement reads a column of its target.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Domains: types that are another type with constraints.
+"""Domains, which are base types with constraints.
 
-A value has the type below, in expressions and in rows; where one is cast or assigned to a domain, its constraints are
-tested.
+A value has the base type, both in expressions and in stored rows. The constraints are checked wherever a value is cast
+or assigned to the domain.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ VALUE = "value"
 
 
 class Binder(Protocol):
-    """What this needs of the binder of expressions."""
+    """The part of the expression binder that domains need."""
 
     def bind_condition(self, node: ast.Expr, what: str) -> Expr:
-        """Bind a boolean."""
+        """Bind a boolean expression."""
 
 
 def is_core_type(name: str) -> bool:
@@ -53,7 +53,7 @@ def find_domain(st: BindContext, name: ast.TypeName) -> TypeDesc | None:
 
 
 def domain_of(st: BindContext, node: ast.Expr, bound: Expr) -> int:
-    """The domain that an expression is cast to, or that its column has; 0 for none."""
+    """Return the id of the domain that an expression is cast to or that its column has, or 0 if there is none."""
     if isinstance(node, ast.Cast):
         domain = find_domain(st, node.type)
         return domain.id if domain is not None else 0
@@ -61,14 +61,14 @@ def domain_of(st: BindContext, node: ast.Expr, bound: Expr) -> int:
 
 
 def base_type(domain: TypeDesc) -> SqlType:
-    """The type below a domain."""
+    """Return a domain's base type with its modifier."""
     return type_by_oid(domain.base_oid).with_typmod(domain.typmod)
 
 
 def bind_check(
     st: BindContext, text: ast.Expr, type_: SqlType, binder: Callable[[Scope], Binder], value: Expr
 ) -> Expr:
-    """A domain's condition, with `value` where it says VALUE."""
+    """Bind a domain's CHECK condition, with `value` in place of VALUE."""
     column = st.new_col(type_, VALUE)
     scope = Scope()
     scope.add_table("", [VALUE], [column])
@@ -78,8 +78,8 @@ def bind_check(
 
 
 def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[Scope], Binder]) -> Expr:
-    """The value, which fails where it breaks a domain's constraints: that given, of it or of its elements, or one of
-    its fields."""
+    """Wrap a value in domain checks. `domain_id` applies to the value or to its array elements, and the fields of a row
+    value are checked against their own domains."""
     if not domain_id and value.type.oid < ROW_TYPES:
         return value
     domain = st.catalog.by_id(domain_id) if domain_id else None
@@ -104,7 +104,7 @@ def _first(value: Any, *_: Any) -> Any:
 
 
 def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Scope], Binder]) -> Expr:
-    """The value, which fails where it breaks the domain's constraints."""
+    """Wrap a value in the NOT NULL and CHECK constraints of one domain."""
     if not (domain.not_null or domain.checks):
         return value
     operand = Operand(value.type)

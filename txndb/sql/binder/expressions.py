@@ -1,7 +1,10 @@
-"""Binding of expressions: names to columns, operators and functions to overloads, literals to typed values.
+"""Binds expressions: names to columns, operators and functions to overloads, literals to typed values.
 
-A subquery becomes a column of an `Apply` over the query under construction; the host (`ExprHost`) decides where it is
-put. Aggregates are collected as `Aggregate` nodes where they are allowed, refused elsewhere.
+    SELECT a + (SELECT b FROM u) FROM t
+    => Project(Apply(Scan(t), Project(Scan(u), b), "scalar" as s), a + s)
+
+A subquery becomes a column of an `Apply`, which the caller places with `ExprBinder.take_applies`. Aggregates become
+`Aggregate` nodes where they are allowed, and are rejected elsewhere.
 """
 
 from __future__ import annotations
@@ -86,7 +89,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.ordering import group_key
 
 COLLATIONS: Final = ("default", "C", "POSIX", "ucs_basic", "C.UTF-8")
-"""Names of the one collation there is."""
+"""The names of the only supported collation."""
 BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
 
 
@@ -108,15 +111,15 @@ class ExprBinder:
         self.clause = clause
         self.aggregates_allowed = aggregates
         self.applies: list[tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]] = []
-        """Subqueries met so far, to be put below what uses them."""
+        """The subqueries bound so far, which must be placed below the operator that uses them."""
         self.for_subqueries: dict[Col, Expr] = {}
-        """Aggregates of this query that are written in them, by the column they read."""
+        """This query's aggregates that are written inside its subqueries, by the column that the subquery reads."""
         self.direct: list[Expr] = []
-        """The arguments before WITHIN GROUP, which are computed for each row and must be the same in a group."""
+        """The direct arguments of WITHIN GROUP calls. They are computed per row and must be constant in a group."""
         self.positions: dict[int, int] = {}
-        """Column id -> where it was first named, for errors about grouping."""
+        """Maps a column id to the position of its first reference, for errors about grouping."""
         self.windows: Windows | None = None
-        """The named windows where window functions are allowed."""
+        """The named windows, or None where window functions are not allowed."""
         self.sets_allowed = False
         """Whether a call may return a set."""
         self._inside_aggregate = False
@@ -143,12 +146,12 @@ class ExprBinder:
         return coerce(self.st, self.bind(node), target, context, position=node.pos)
 
     def bind_known(self, node: ast.Expr) -> Expr:
-        """Bind; what is still unknown becomes text, as in PostgreSQL's target lists."""
+        """Bind an expression. An unknown type becomes text, as in PostgreSQL's target lists."""
         bound = self.bind(node)
         return coerce(self.st, bound, TEXT, "i") if bound.type.oid == UNKNOWN.oid else bound
 
     def bind_condition(self, node: ast.Expr, what: str) -> Expr:
-        """Bind a boolean; 42804 otherwise."""
+        """Bind a boolean expression. Raise 42804 for another type."""
         bound = self.bind(node)
         if bound.type.oid == UNKNOWN.oid:
             return coerce(self.st, bound, BOOL, "i", position=node.pos)
@@ -161,12 +164,12 @@ class ExprBinder:
         return bound
 
     def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Expr, bool, bool], ...]:
-        """The keys of an ORDER BY inside an expression: (key, descending, NULLs first)."""
+        """Bind the keys of an ORDER BY inside an expression as (key, descending, NULLs first)."""
         items = [sort_item(self, key) for key in keys]
         return tuple((item.expr, item.descending, item.nulls_first) for item in items)
 
     def take_applies(self, plan: Logical) -> Logical:
-        """Put the subqueries met so far over `plan`."""
+        """Put an `Apply` over `plan` for each subquery bound so far."""
         plan = with_applies(self.st, plan, self.applies)
         self.applies = []
         return plan
@@ -180,7 +183,7 @@ class ExprBinder:
             return self._computed_field(error, replace(node, parts=node.parts[:-1]), node.parts[-1], node.pos)
 
     def _computed_field(self, error: SqlError, row: ast.Expr, name: str, position: int) -> Expr:
-        """`row.name` is `name(row)` where there is no such field; `error` if there is no such function either."""
+        """Bind `row.name` as `name(row)` when there is no such field. Raise `error` if there is no such function."""
         functions = (
             visible_functions(self.st, (name,)) if error.code == "42703" and row != ast.ColumnRef(()) else []
         )
@@ -190,7 +193,7 @@ class ExprBinder:
 
     def _named_value(self, node: ast.ColumnRef) -> Expr:
         found: Expr
-        if self.st.variables is not None and node.pos:  # a stored definition knows no variables
+        if self.st.variables is not None and node.pos:  # a stored definition sees no variables
             found = self.st.variables.resolve(
                 self.st, node, partial(resolve_column, self.st, self.scope, node)
             )
@@ -201,7 +204,7 @@ class ExprBinder:
         return found
 
     def _star_value(self, node: ast.Star) -> Expr:
-        """`t.*` as one value is the row."""
+        """Bind `t.*` in a value position as the whole row."""
         table = node.qualifier[-1] if node.qualifier else ""
         found = whole_row(self.st, self.scope, table, node)
         if found is None:
@@ -209,7 +212,7 @@ class ExprBinder:
         return found
 
     def _field(self, node: ast.FieldSelect) -> Expr:
-        """`(t).a` is `t.a`; other row values know their fields by their type."""
+        """Bind `(t).a` as `t.a`. For other row values, the field is looked up in the type."""
         base = node.base
         if isinstance(base, ast.ColumnRef) and len(base.parts) == 1 and not self.scope.lookup(base.parts):
             try:
@@ -235,13 +238,13 @@ class ExprBinder:
         return with_part(self, node.target, old, partial(coerce_explicitly, self.st, self.bind(node.value)))
 
     def in_domain(self, value: Expr, domain_id: int) -> Expr:
-        """The value, which fails where it breaks the constraints of that domain, or of those of its fields."""
+        """Wrap a value in the checks of a domain, and of the domains of its fields."""
         return constrained(
             self.st, value, domain_id, lambda scope: ExprBinder(self.st, scope, self.bind_query)
         )
 
     def _lazily(self, bind: Callable[[], Expr]) -> Expr:
-        """An expression with branches: its subqueries have no effect unless they are reached."""
+        """Bind an expression with branches, so that its subqueries have no effect unless they are reached."""
         st, first = self.st, len(self.applies)
         before, st.calls = st.calls, False
         made = bind()
@@ -284,7 +287,7 @@ class ExprBinder:
         return self.function("overlaps", args, node.pos)
 
     def operator(self, name: str, left: Expr | None, right: Expr, position: int = 0) -> Expr:
-        """An operator over bound arguments."""
+        """Resolve an operator over bound arguments."""
         try:
             return fns.make_operator(self.st, name, left, right)
         except TxndbError as error:
@@ -436,7 +439,7 @@ class ExprBinder:
     # --- subqueries
 
     def subquery(self, query: ast.Query, kind: ApplyKind, position: int = 0) -> tuple[Logical, Col]:
-        """Bind a subquery and note it; the column that will hold its result."""
+        """Bind and record a subquery. Return its plan and the column that will hold its result."""
         plan, inner = self.inner_query(query)
         if kind != "exists" and len(plan.columns) != 1:
             member = kind == "set" and len(plan.columns)
@@ -452,7 +455,7 @@ class ExprBinder:
         return plan, column
 
     def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
-        """A subquery's plan, and its scope, which tells what it reads here."""
+        """Return a subquery's plan, and its scope, which records the outer columns that it reads."""
         inner = Scope(self.scope, self)
         plan, _ = self.bind_query(query, inner)
         for outer, _ in inner.outer.values():
@@ -460,7 +463,7 @@ class ExprBinder:
         return plan, inner
 
     def apply(self, plan: Logical, inner: Scope, kind: ApplyKind, type_: SqlType) -> Col:
-        """Note a subquery; the column that will hold its result."""
+        """Record a subquery, and return the column that will hold its result."""
         col = self.st.new_col(type_, kind)
         self.applies.append((col, plan, kind, tuple(inner.outer.values())))
         return col
@@ -496,20 +499,20 @@ class ExprBinder:
         key = None if fns.plain_equality(target) else group_key(target)
         if not isinstance(equal, Call) or (key is None and not fns.plain_equality(target)):
             raise FeatureNotSupportedError("IN (subquery) on these types is not supported", position=position)
-        if key is not None:  # both sides as what they are equal by
+        if key is not None:  # compare both sides by their equality keys
             arg = Call(target, f"key {target.oid}", (arg,), key)
             self._keyed_subquery(target, key)
         return InSet(BOOL, arg, Col(target, col.id, "members"))
 
     def _keyed_subquery(self, type_: SqlType, key: Callable[[Any], Any]) -> None:
-        """Make the last subquery give what its values are equal by."""
+        """Make the last subquery return the equality keys of its values."""
         col, plan, kind, outer = self.applies[-1]
         keyed = Call(type_, f"key {type_.oid}", (plan.columns[0],), key)
         project = Project((self.st.new_col(type_, "key"),), plan, (keyed,))
         self.applies[-1] = (col, project, kind, outer)
 
     def _coerce_subquery(self, plan: Logical, target: SqlType) -> None:
-        """Make the last subquery give its column as `target`."""
+        """Coerce the column of the last subquery to `target`."""
         col, _, kind, outer = self.applies[-1]
         old = plan.columns[0]
         project = Project((self.st.new_col(target, old.name),), plan, (coerce(self.st, old, target, "i"),))
@@ -528,7 +531,7 @@ class ExprBinder:
         every = node.quantifier == "ALL"
         if not plan.columns[0].type.element:
             return self._quantify(node.op, left, col, every, node.pos)
-        # Arrays make no array of arrays, so each travels as a row of one field.
+        # Arrays cannot be collected into an array, so each is wrapped in a row with one field.
         call = self._element_test(node.op, left, plan.columns[0], node.pos)
         row = MakeArray(row_type([(call.args[1].type, "f1")]), call.args[1:])
         members, outer = self.st.new_col(row.type, "rows"), self.applies[-1][3]
@@ -560,7 +563,7 @@ class ExprBinder:
         return Quantified(BOOL, call.args[0], array, fns.plain_callable(call), op, every)
 
     def _element_test(self, op: str, left: Expr, element: Expr, position: int) -> Call:
-        """The comparison that ANY or ALL makes with each element."""
+        """Bind the comparison that ANY or ALL makes with each element."""
         names = {"LIKE": "~~", "ILIKE": "~~*", "NOT LIKE": "!~~", "NOT ILIKE": "!~~*"}
         call = fns.without_time_zone(self.st, self.operator(names.get(op, op), left, element, position))
         if not isinstance(call, Call) or len(call.args) != 2:
@@ -609,7 +612,7 @@ class ExprBinder:
         if isinstance(node.arg, ast.ArrayExpr) and element is not None:
             items = node.arg.items
             if not any(isinstance(item, ast.ArrayExpr) for item in items):
-                # Each is of the array's type at once: ARRAY['1.5', 1]::numeric[] has no integer in it.
+                # Cast each item directly to the element type: ARRAY['1.5', 1]::numeric[] must not resolve to integer.
                 found = [coerce(self.st, self.bind(i), element, "e", position=node.pos) for i in items]
                 return MakeArray(target, tuple(found))
             return MakeArray(
@@ -719,7 +722,7 @@ class ExprBinder:
         *,
         variadic: bool = False,
     ) -> Expr:
-        """A function over bound arguments."""
+        """Resolve a built-in function over bound arguments."""
         try:
             return fns.make_function(self.st, name, list(args), schema, variadic=variadic)
         except TxndbError as error:
@@ -741,7 +744,7 @@ class ExprBinder:
             )
 
     def _set(self, node: ast.FunctionCall) -> Expr:
-        """A call that returns a set."""
+        """Bind a call of a built-in set-returning function."""
         self._must_allow_sets(node)
         made = fns.bind_set(self.st, node, [self.bind(arg) for arg in node.args], node.pos)
         return call_of(*made, node.pos)
@@ -762,7 +765,7 @@ class ExprBinder:
             self._inside_window = False
 
     def applied(self, name: tuple[str, ...], args: Sequence[Expr]) -> Expr:
-        """Any function, a user's too, over bound arguments."""
+        """Resolve a built-in or user-defined function over bound arguments."""
         scope, names = Scope(), list(map(str, range(len(args))))
         scope.add_table("", names, args)
         call = ast.FunctionCall(name, tuple(ast.ColumnRef((one,)) for one in names))
@@ -829,7 +832,7 @@ class ExprBinder:
 
         def body(left: Expr) -> Expr:
             equal = self.operator("=", left, right, node.pos)
-            value = left if left.type.kind == "record" else equal.children()[0]  # as the operator takes it
+            value = left if left.type.kind == "record" else equal.children()[0]  # coerced for the operator
             if value.type.oid == network.CIDR:  # PostgreSQL compares it as INET
                 value = coerce(self.st, value, type_by_oid(network.INET), "i")
             return Case(value.type, ((equal, Const(value.type, None)),), value)
@@ -850,7 +853,7 @@ def _with_only_field(compare: Callable[[Any, Any], Any], value: Any, row: tuple[
 
 
 def _named(value: Expr, make: Callable[[Expr], Expr]) -> Expr:
-    """What `make` gives of a value that it names several times."""
+    """Return `make(value)`, evaluating a volatile value only once however often `make` uses it."""
     if not is_volatile(value):
         return make(value)
     body = make(Operand(value.type))
@@ -858,7 +861,7 @@ def _named(value: Expr, make: Callable[[Expr], Expr]) -> Expr:
 
 
 def start_of(node: ast.Expr) -> int:
-    """Where an expression begins (an operator's position is its own)."""
+    """Return the position at which an expression begins. An operator's own `pos` is that of its symbol."""
     found = [node.pos]
     stack: list[object] = [node]
     while stack:
@@ -872,7 +875,7 @@ def start_of(node: ast.Expr) -> int:
 
 
 def target_places(body: ast.QueryBody, width: int) -> list[int]:
-    """Where a query's output columns are written; its beginning where that cannot be told."""
+    """Return the positions of a query's output columns, or the query's own position if they are unknown."""
     at = body
     while isinstance(at, ast.SetOperation | ast.Query):
         at = at.operands[0] if isinstance(at, ast.SetOperation) else at.body
@@ -886,7 +889,7 @@ def target_places(body: ast.QueryBody, width: int) -> list[int]:
 
 
 def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Expr | None = None) -> SortItem:
-    """A sort key with PostgreSQL's place for NULLs: last ascending, first descending."""
+    """Bind a sort key. As in PostgreSQL, NULLs default to last when ascending and first when descending."""
     if expr is None:
         expr = binder.bind_known(key.expr)
     fns.must_compare(expr.type, key.expr.pos, "ordering")
@@ -895,7 +898,7 @@ def sort_item(binder: ExprBinder, key: ast.SortKey, expr: Expr | None = None) ->
 
 
 def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) -> Expr:
-    """The column a name means, in this scope or an enclosing one (then a parameter)."""
+    """Resolve a column name in this scope or an enclosing one. An outer column becomes a parameter."""
     if len(node.parts) > 2 and not statement.has_schema(node.parts[-3]):
         raise _no_column(scope, node)
     chain: list[Scope] = []
@@ -923,7 +926,7 @@ def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) ->
 
 
 def whole_row(statement: BindContext, scope: Scope, table: str, node: ast.Node) -> Expr | None:
-    """A table's name used as a value: its row. Of an outer join's missing side it is NULL, where that can be told."""
+    """Bind a table name as a whole-row value. A null-extended row is NULL where that can be detected."""
     chain: list[Scope] = []
     current: Scope | None = scope
     while current is not None and not current.has_table(table):
@@ -943,21 +946,21 @@ def whole_row(statement: BindContext, scope: Scope, table: str, node: ast.Node) 
         missing = IsTest(BOOL, _through(statement, chain, mark), "NULL", False)
         return Case(type_, ((missing, Const(type_, None)),), row)
     for column, field in zip(columns, fields, strict=True):
-        # The target of a data change; items of FROM have a mark if they can be missing.
+        # This is for a DML target. A FROM item that can be null-extended has a mark instead.
         if isinstance(column.col, Col) and not column.col.nullable and current.schemas.get(table) is None:
             return Case(type_, ((IsTest(BOOL, field, "NULL", False), Const(type_, None)),), row)
     return row
 
 
 def row_fields(expr: Expr) -> tuple[Expr, ...]:
-    """The fields of a row constructor or a table's row; () of any other expression."""
+    """Return the fields of a row constructor or a whole-row value, and () for any other expression."""
     if isinstance(expr, Case):
         expr = expr.otherwise
     return expr.items if isinstance(expr, MakeArray) and expr.type.kind == "record" else ()
 
 
 def _through(statement: BindContext, chain: list[Scope], col: Expr) -> Expr:
-    """Seen from the innermost scope: the column itself, or the parameter it is handed down as."""
+    """Return a column as the innermost scope sees it: itself, or the parameter that passes it down."""
     if not chain:
         return col
     if not isinstance(col, Col):

@@ -1,4 +1,4 @@
-"""Row values: their fields, and the tests for NULL that look at all of them."""
+"""Row values: field access, and the NULL tests that look at all fields."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from txndb.sql.types.nested.records import Record
 
 
 def field_at(row: Expr, at: int, type_: SqlType) -> Expr:
-    """A row value's field by its place."""
+    """Return the field of a row value at an index."""
     if isinstance(row, MakeArray):
         return row.items[at]
     return Call(type_, f"field {at}", (row,), itemgetter(at), f"({{0}})[{at}]")
 
 
 def all_fields(st: BindContext, row: Expr) -> list[tuple[str, Expr]]:
-    """A row value's fields with their names."""
+    """Return the (name, value) of each field of a row value."""
     return [
         (name, field_at(row, at, type_)) for at, (name, type_) in enumerate(fields_of(st.catalog, row.type))
     ]
 
 
 def place_of_field(st: BindContext, type_: SqlType, name: str, position: int) -> tuple[int, SqlType]:
-    """Where the field of that name is, and its type; 42703, or 42809 for what has none."""
+    """Return the index and type of a field. Raise 42703 if it is missing, or 42809 for a non-composite type."""
     if type_.kind != "record":
         message = f"column notation .{name} applied to type {type_.base}, which is not a composite type"
         raise sql_error("42809", message, position=position)
@@ -44,19 +44,19 @@ def place_of_field(st: BindContext, type_: SqlType, name: str, position: int) ->
 
 
 def named_field(st: BindContext, row: Expr, name: str, position: int = 0) -> Expr:
-    """`(row).name`."""
+    """Bind `(row).name`."""
     return field_at(row, *place_of_field(st, row.type, name, position))
 
 
 def with_field(made: type[Record], at: int, row: Record | None, value: Any) -> Record:
-    """A row value with one field replaced; the others of one that was NULL are NULL."""
+    """Return a row value with one field replaced. If the row was NULL, its other fields are NULL."""
     cells = [None] * len(made.types) if row is None else list(row)
     cells[at] = value
     return made(cells)
 
 
 def unless_null(value: Expr, make: Callable[[Expr], Expr]) -> Expr:
-    """What `make` gives of a value that is evaluated once; NULL for NULL."""
+    """Return `make(value)` with the value evaluated once, or NULL if the value is NULL."""
     operand = Operand(value.type)
     made = make(operand)
     null = (IsTest(BOOL, operand, "NULL", False), Const(made.type, None))
@@ -72,13 +72,13 @@ def _none_null(row: Record | None) -> bool:
 
 
 def row_null_test(row: Expr, negated: bool) -> Expr:
-    """`row IS [NOT] NULL`: one with some NULL fields is neither."""
+    """Bind `row IS [NOT] NULL`. Both tests are false for a row in which only some fields are NULL."""
     name, test = ("row is not null", _none_null) if negated else ("row is null", _all_null)
     return Call(BOOL, name, (row,), test, None, False)
 
 
 def type_of_row(st: BindContext, columns: Sequence[ScopeColumn]) -> SqlType:
-    """The type of the rows of a FROM item: that of a table, if they have just its columns."""
+    """Return the row type of a FROM item: a table's type if it has exactly that table's columns, else a record."""
     origins = [st.origins.get(c.col.id) if isinstance(c.col, Col) else None for c in columns]
     table = st.catalog.by_id(origins[0][0]) if origins and origins[0] else None
     if isinstance(table, TableDesc):
@@ -89,7 +89,7 @@ def type_of_row(st: BindContext, columns: Sequence[ScopeColumn]) -> SqlType:
 
 
 def spread_rows(st: BindContext, plan: Logical, names: list[str]) -> tuple[Logical, list[str]]:
-    """The rows of functions in FROM, with a column for each field of the row values among them."""
+    """Expand the row values that functions in FROM return into one column per field."""
     made: list[tuple[str, Expr]] = []
     for name, column in zip(names, plan.columns, strict=True):
         made += all_fields(st, column) or [(name, column)]

@@ -1,7 +1,7 @@
-"""The tables that a change of rows also reads or changes, because of foreign keys.
+"""The tables that a DML statement also reads or modifies because of foreign keys.
 
-A plan uses what was looked up for it (rule D9). So whoever plans a change looks up, by id, whatever the change may come
-to; DDL on other tables, related or not, does not concern it.
+A plan depends on the catalog objects that were looked up for it (rule D9). Planning therefore looks up, by id, every
+table that the statement may reach. DDL on any other table, related or not, does not affect the plan.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from txndb.sql.catalog.snapshot import Catalog
 
 
 def keyed_columns(table: TableDesc) -> frozenset[int]:
-    """The columns that a foreign key may refer to: those of unique indexes."""
+    """Return the columns that a foreign key may reference, which are those of unique indexes."""
     keys = (table.primary, *table.indexes) if table.has_primary_key else table.indexes
     return frozenset(position for index in keys if index.unique for position in index.columns)
 
 
 def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> tuple[int, ...]:
-    """The columns whose change has a constraint tested anew. One that is deferred finds rows by their primary key."""
+    """Return the columns whose update rechecks a constraint. A deferred check finds rows by their primary key."""
     if isinstance(constraint, IndexDesc) and constraint.where >= 0:
         return (*constraint.columns, constraint.where, *table.primary.columns)
     return (
@@ -29,7 +29,7 @@ def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> 
 
 
 def use_parents(catalog: Catalog, table: TableDesc, changed: frozenset[int] | None = None) -> None:
-    """Rows come, or these of their columns change: the rows that they refer to are looked for."""
+    """Look up the referenced tables that an insert, or an update of the `changed` columns, has to check."""
     for key in table.foreign_keys:
         if changed is None or changed & {*tested_columns(table, key)}:
             _use_partitions(catalog, table_of(catalog, key.table_id))
@@ -41,7 +41,7 @@ def _use_partitions(catalog: Catalog, table: TableDesc) -> None:
 
 
 def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | None = None) -> None:
-    """Rows go, or these of their columns change: so may those that refer to them, and those that refer to these."""
+    """Look up, transitively, the referencing tables that a delete or an update of `changed` may reach."""
     if changed is not None and not changed & keyed_columns(table):
         return
     seen = {table.id}

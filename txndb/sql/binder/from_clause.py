@@ -1,4 +1,8 @@
-"""Binding of FROM: tables, virtual tables, subqueries, functions, joins and common tables."""
+"""Binds FROM: tables, virtual tables, subqueries, functions, joins and CTEs.
+
+FROM t, generate_series(1, 3)
+=> Join(INNER, Scan(t), FunctionScan(generate_series, 1, 3))
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ from txndb.sql.types.core import BOOL, INT8, SqlType, type_by_oid
 
 
 class QueryBinder(Protocol):
-    """What FROM needs of the query binder."""
+    """The part of the query binder that FROM needs."""
 
     st: BindContext
 
@@ -52,20 +56,20 @@ class QueryBinder(Protocol):
         """Bind a subquery."""
 
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
-        """One side of a set operation."""
+        """Bind one operand of a set operation."""
 
     def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """With untyped constants read as these types."""
+        """Coerce the plan's untyped constants to these types."""
 
     def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """With the columns coerced."""
+        """Coerce the plan's columns to these types."""
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """A binder of expressions."""
+        """Return an expression binder."""
 
 
 def bind_from(binder: QueryBinder, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
-    """All FROM items, cross-joined into `scope`; without any: one row without columns."""
+    """Bind the FROM items into `scope` as a cross join. No items yield one row without columns."""
     plan: Logical | None = None
     for item in items:
         names, lateral = scope.beside(), Scope(scope)
@@ -197,25 +201,25 @@ def _all_rows(binder: QueryBinder, item: ast.TableRef, scope: Scope) -> Logical:
 
 
 def _unpopulated(scan: Scan) -> Logical:
-    """It fails when it is read and not before: views over it can be made."""
+    """Make a scan fail when it runs, not when it is bound, so that views over it can be created."""
 
     def refuse() -> bool:
         message = f'materialized view "{scan.table.name}" has not been populated'
         raise sql_error("55000", message, hint="Use the REFRESH MATERIALIZED VIEW command.")
 
     gate = Filter(scan.columns, scan, (Call(BOOL, "is populated", (), refuse, volatility="s"),))
-    return Limit(scan.columns, gate, None, None)  # no condition on rows is merged into it
+    return Limit(scan.columns, gate, None, None)  # keeps row conditions from being merged into the filter
 
 
 def _schema_of(st: BindContext, relation: Relation | VirtualTable) -> str:
     if isinstance(relation, VirtualTable):
         return relation.schema
-    schema = st.catalog.tracking(None).by_id(relation.schema_id)  # it was noted by its name
+    schema = st.catalog.tracking(None).by_id(relation.schema_id)  # the look-up by name has tracked it
     return schema.name if schema is not None else ""
 
 
 def _sequence_row(binder: QueryBinder, sequence: SequenceDesc) -> tuple[Logical, list[str]]:
-    """The one row that a sequence shows."""
+    """Bind a sequence as a relation with one row."""
     st = binder.st
     oid = Const(type_by_oid(26), sequence.id)
     exprs = (
@@ -229,7 +233,7 @@ def _sequence_row(binder: QueryBinder, sequence: SequenceDesc) -> tuple[Logical,
 
 
 def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> Scan:
-    """The rows that a table's name means."""
+    """Build the scan for a table name, including its partitions or inheritance children."""
     if not is_family(table, only=only):
         return make_scan(st, table, alias)
     scan = make_scan(st, expand_inheritance(table), alias)
@@ -244,7 +248,7 @@ def named_scan(st: BindContext, table: TableDesc, alias: str, *, only: bool) -> 
 
 
 def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
-    """A scan of a stored table with fresh columns."""
+    """Build a scan of a stored table with new column ids."""
     cols = [
         st.new_col(type_by_oid(c.type_oid).with_typmod(c.typmod), c.name, not c.not_null)
         for c in table.columns
@@ -261,7 +265,7 @@ def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
 
 
 def over_columns(st: BindContext, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
-    """What binds kept expressions over a scan of the table."""
+    """Return a binder for stored expressions over a scan of the table."""
     scope = Scope()
     visible = [(c.name, col) for c, col in zip(table.columns, cols, strict=True) if not c.hidden]
     scope.add_table(table.name, [name for name, _ in visible], [col for _, col in visible])
@@ -269,7 +273,7 @@ def over_columns(st: BindContext, table: TableDesc, cols: Sequence[Col]) -> Expr
 
 
 def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Expr], ...]:
-    """What the hidden columns of its indexes hold, over the table's columns."""
+    """Bind the expressions of the table's hidden index columns over `cols`."""
     binder = over_columns(st, table, cols)
     return tuple(
         (col, binder.bind(restore(st.catalog, column.generated, table)))
@@ -283,7 +287,7 @@ def _no_rows(query: ast.Query, scope: Scope) -> tuple[Logical, list[str]]:
 
 
 def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common: Cte) -> Logical:
-    """A reference binds the common table's query anew, unless it is volatile."""
+    """Bind a reference to a CTE. Each reference binds the CTE's query again, unless it is volatile."""
     cte = common.table
     recursion = next((r for r in binder.st.recursions if r.table is cte), None)
     if recursion is not None:
@@ -299,14 +303,14 @@ def _common_table(binder: QueryBinder, item: ast.TableRef, scope: Scope, common:
     names = [*cte.columns, *names[len(cte.columns) :]]
     alias = item.alias.name if item.alias else item.name.name
     _name_columns(binder.st, scope, alias, names, list(plan.columns), item.alias, item.pos)
-    if recursion is not None:  # the columns of SEARCH and CYCLE are not the second query's to give
+    if recursion is not None:  # `*` in the recursive term omits the columns of SEARCH and CYCLE
         for column in scope.columns[len(scope.columns) - recursion.added :]:
             column.starred, column.listed = False, False
     return plan
 
 
 def _common_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logical, list[str]]:
-    """The common table's query, which sees only what was defined before it."""
+    """Bind a CTE's query, which sees only the CTEs that were defined before it."""
     st, cte = binder.st, common.table
     if not isinstance(cte.query, ast.Query):
         return _changed_rows(binder, common, position)
@@ -325,7 +329,7 @@ def _common_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logic
             raise FeatureNotSupportedError(
                 "a common table that is volatile and uses an outer query's columns", position=cte.pos
             )
-        number = len(st.shared)  # only now: those that it names itself have theirs
+        number = len(st.shared)  # numbered last, after the CTEs that it references
         st.shared.append((cte, plan, names))
     _, plan, names = st.shared[number]
     columns = tuple(st.new_col(c.type, c.name, c.nullable) for c in plan.columns)
@@ -337,7 +341,7 @@ def _common_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logic
 
 
 def bind_common(binder: QueryBinder, cte: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
-    """The query of a common table, with the others that it may see in place."""
+    """Bind a CTE's query. The caller has put the CTEs that it may see in scope."""
     st = binder.st
     if any(cte is other for other in st.being_bound):
         raise FeatureNotSupportedError(
@@ -356,7 +360,7 @@ def bind_common(binder: QueryBinder, cte: ast.CommonTable, scope: Scope) -> tupl
 
 
 def plan_change(st: BindContext, common: Cte) -> Change:
-    """The plan of a common table that changes data, made at the first use of its name."""
+    """Return the plan of a data-modifying CTE, which is built at the first reference."""
     if common.table.recursive and names_itself(common.table):
         message = f'recursive query "{common.table.name}" must not contain data-modifying statements'
         raise sql_error("42P19", message, position=common.table.pos)
@@ -377,7 +381,7 @@ def plan_change(st: BindContext, common: Cte) -> Change:
 
 
 def _changed_rows(binder: QueryBinder, common: Cte, position: int) -> tuple[Logical, list[str]]:
-    """What a data change returns."""
+    """Bind a reference to the RETURNING rows of a data-modifying CTE."""
     st, cte = binder.st, common.table
     change = plan_change(st, common)
     if change.plan.output is None:
@@ -394,7 +398,7 @@ def _function(binder: QueryBinder, item: ast.FunctionRef, scope: Scope, lateral:
     if resolver := binder.st.resolving(item):
         resolver.function_range(item.pos, scope.columns, results)
     if len(names) - item.ordinality == 1 and not any(c.name == alias for c in scope.columns):
-        # The row of a function that returns single values is the value.
+        # The whole-row value of a scalar function is the scalar itself.
         scope.columns.append(
             ScopeColumn(alias, "", plan.columns[0], starred=False, origin=scope.columns[0].origin)
         )
@@ -422,7 +426,7 @@ def _join(binder: QueryBinder, item: ast.Join, scope: Scope, before: Scope | Non
 
 
 def check_unreferenced_ctes(binder: QueryBinder) -> None:
-    """Bind the common tables that nothing refers to. They do not run, but must be valid."""
+    """Bind the CTEs that nothing references. They do not run, but must be valid."""
     st = binder.st
     while st.unnamed:
         _, (common, visible) = st.unnamed.popitem()

@@ -52,12 +52,12 @@ _INTEGERS: Final = {INT2.oid, INT4.oid, INT8.oid}
 
 
 def source_namespace() -> Mapping[str, Any]:
-    """The names that `source` templates refer to."""
+    """Return the names that `source` templates refer to."""
     return types.RUNTIME
 
 
 def literal(node: ast.Literal) -> Expr:
-    """A constant; integers are of the first of int4 and int8 they fit in, as in PostgreSQL."""
+    """Bind a literal. As in PostgreSQL, an integer is int4 if it fits, and otherwise int8."""
     value = node.value
     match node.kind:
         case "integer":
@@ -75,7 +75,7 @@ def literal(node: ast.Literal) -> Expr:
 
 
 def negative_literal(node: ast.Literal) -> Expr | None:
-    """`-literal` as a constant, so that the smallest integers can be written."""
+    """Bind `-literal` as a constant, so that the smallest integers can be written."""
     if node.kind == "integer":
         assert isinstance(node.value, int)
         value = -node.value
@@ -115,7 +115,7 @@ def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) ->
 
 
 def without_time_zone(st: BindContext, call: Expr) -> Expr:
-    """A comparison of a date or timestamp with a timestamptz as one of two timestamptz, which needs no session."""
+    """Cast both sides of a date/time comparison to timestamptz, so that the operator needs no session."""
     if not (
         isinstance(call, Call) and call.needs and call.type == BOOL and call.args[0].type.category == "D"
     ):
@@ -125,14 +125,14 @@ def without_time_zone(st: BindContext, call: Expr) -> Expr:
 
 
 def plain_callable(call: Call) -> Callable[[Any, Any], Any]:
-    """The operator as a function of two values of its arguments' types: for operands that are cast already."""
+    """Return the operator as a Python function of two operands that are already cast to its argument types."""
     if call.needs is not None:
         raise FeatureNotSupportedError(f"operator {call.name} is not supported here")
     return call.fn
 
 
 def binary_callable(st: BindContext, call: Call) -> Callable[[Any, Any], Any]:
-    """The operator as a function of two values of the operands' types (casts of the operands included)."""
+    """Return the operator as a Python function of two operands, including their casts."""
     fn = plain_callable(call)
     casts = []
     for arg in call.args:
@@ -155,10 +155,10 @@ def plain_equality(type_: SqlType) -> bool:
 
 
 def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, ...], list[Expr]]:
-    """Tests for some of the items of `arg IN (items)`, and the others, each to be compared by "=".
+    """Return the tests for the constant items of `arg IN (items)`, and the items that are left to compare with "=".
 
-    As in PostgreSQL several items without columns meet in one type, which `arg`, as it is, is compared with: by one
-    hashed test where that is its own.
+    As in PostgreSQL, two or more items without columns are coerced to a common type. If `arg` compares as that type
+    too, they become a single hashed test.
     """
     constants = [item for item in items if not columns_of(item)]
     if len(constants) < 2:
@@ -169,7 +169,7 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
         try:
             target = common_type([arg.type, *(item.type for item in constants)], "IN").base
         except TxndbError:
-            return (), items  # "=" says which types do not compare
+            return (), items  # "=" will report which types do not compare
     others = [item for item in items if columns_of(item)]
     constants = [coerce(st, item, target, "i") for item in constants]
     sides = make_operator(st, "=", arg, Const(target, None)).children()
@@ -179,7 +179,7 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
 
 
 def _is_alike(one: SqlType, other: SqlType) -> bool:
-    """Whether values of the types are compared as they are: integers of any width are."""
+    """Whether values of the two types compare without a cast, as integers of any width do."""
     return one.oid == other.oid or {one.oid, other.oid} <= _INTEGERS
 
 
@@ -255,7 +255,7 @@ def value_function(st: BindContext, node: ast.SqlValueFunction) -> Expr:
 
 
 def must_compare(type_: SqlType, position: int, what: str = "equality") -> None:
-    """42883 for a type whose values cannot be grouped or ordered."""
+    """Raise 42883 for a type whose values cannot be grouped or ordered."""
     if not compares(type_):
         hint = "Use an explicit ordering operator or modify the query." if what == "ordering" else ""
         message = f"could not identify an {what} operator for type {type_display(type_)}"
@@ -286,7 +286,7 @@ def make_aggregate(
     condition: Expr | None,
     order: tuple[tuple[Expr, bool, bool], ...],
 ) -> Expr:
-    """An aggregate call."""
+    """Bind a call of a built-in aggregate."""
     name = node.name[-1]
     if not args and not node.star:
         raise sql_error(
@@ -318,7 +318,7 @@ def is_set_returning(st: BindContext, name: str, count: int) -> bool:
 def catalog_rows(
     st: BindContext, name: str, args: list[Expr]
 ) -> tuple[tuple[Expr, ...], list[tuple[SqlType, str]]] | None:
-    """The argument and result columns of a set-returning catalog function; None when it is another function."""
+    """Return the argument and result columns of a set-returning catalog function, or None for other functions."""
     found = st.virtual.find_function(name, len(args))
     if found is None or not found.columns:
         return None
@@ -326,7 +326,7 @@ def catalog_rows(
 
 
 def lockstep_calls(call: ast.FunctionCall, beside: tuple[ast.FunctionCall, ...]) -> list[ast.FunctionCall]:
-    """The functions of a FROM item; `unnest(a, b)` is two."""
+    """Return the calls of a FROM item. `unnest(a, b)` counts as two."""
     if call.name[-1] == "unnest" and len(call.args) > 1:
         return [msgspec.structs.replace(call, args=(arg,)) for arg in call.args]
     return [by_position(one) for one in (call, *beside)]
@@ -338,7 +338,7 @@ Results = list[tuple[SqlType, str]]
 def defined_rows(
     st: BindContext, call: ast.FunctionCall, given: list[Expr], definitions: tuple[ast.ColumnType, ...]
 ) -> tuple[str, tuple[Expr, ...], Results]:
-    """A function that returns rows of the columns that the query defines, as `bind_set` gives others."""
+    """Bind a function with a column definition list. The result has the same form as that of `bind_set`."""
     name = call.name[-1]
     if name not in ROW_FUNCTIONS or len(given) != 1:
         message = 'a column definition list is only allowed for functions returning "record"'
@@ -352,7 +352,7 @@ def defined_rows(
 def bind_set(
     st: BindContext, call: ast.FunctionCall, given: list[Expr], position: int
 ) -> tuple[str, tuple[Expr, ...], Results]:
-    """A set-returning function: the executor's name for it, its arguments and result columns."""
+    """Bind a set-returning function. Return the executor's name for it, its arguments and its result columns."""
     name = call.name[-1]
     rows = catalog_rows(st, name, given)
     if rows is not None:

@@ -1,4 +1,8 @@
-"""Grouping: splits expressions over a grouped query into what is computed before and after the aggregation."""
+"""Binds GROUP BY: splits expressions into the parts that are computed below and above the aggregation.
+
+SELECT a, sum(b) + 1 FROM t GROUP BY a
+=> Project(Aggregation(Scan(t), keys a, aggregates sum(b) as s), a, s + 1)
+"""
 
 from __future__ import annotations
 
@@ -38,18 +42,15 @@ def group(
     exprs: list[Expr],
     sets: list[list[int]] | None = None,
 ) -> tuple[Logical, list[Expr]]:
-    """Put the aggregation over `plan`; returns it and `exprs` rewritten over its columns. `sets`: the places of the
-    keys that each grouping set has.
-
-    Subqueries used inside aggregates or keys run below the aggregation, the others above it.
-    """
+    """Put the aggregation over `plan`, and return it with `exprs` rewritten over its columns. `sets` lists the key
+    indexes of each grouping set. Subqueries inside aggregates or keys run below the aggregation, the others above."""
     count = len(exprs)
     exprs = [*exprs, *binder.for_subqueries.values(), *binder.direct]
     _refuse_missing_direct(binder, keys, sets or [])
     plan = _lower_applies(binder, plan, keys, exprs)
     if sets is None:
         varied = _distinct(k for k in keys if not isinstance(k, Const | Param))
-        keys = varied or keys[:1]  # also by a constant: no rows make no group then
+        keys = varied or keys[:1]  # keep one constant key, so that an empty input yields no group
         keys += _dependent_columns(plan, keys, exprs, binder)
     plan, groups = _computed_once(st, plan, keys)
     aggregates = _found(exprs, Aggregate)
@@ -75,9 +76,11 @@ def group(
         at = key_places.get(node)
         return key_cols[at] if at is not None else None
 
-    made_of = {id(expr): transform(expr, replace) for expr in exprs}  # an output that is sorted by stays one
+    made_of = {
+        id(expr): transform(expr, replace) for expr in exprs
+    }  # an output that is also a sort key stays shared
     rewritten = [made_of[id(expr)] for expr in exprs]
-    # Subqueries read their aggregates, and the keys, which grouping sets give as other columns.
+    # Subqueries read their outer aggregates, and the keys, which grouping sets output under new column ids.
     read = dict(zip(binder.for_subqueries, rewritten[count:], strict=False))
     if binder.applies:
         read |= {
@@ -102,12 +105,12 @@ def _refuse_missing_direct(binder: ExprBinder, keys: list[Expr], sets: list[list
 
 
 def _found(exprs: list[Expr], kind: type[N]) -> list[N]:
-    """The nodes of one kind, each once."""
+    """Return the distinct nodes of one kind."""
     return _distinct(node for expr in exprs for node in walk(expr) if isinstance(node, kind))
 
 
 def _distinct(exprs: Iterable[N]) -> list[N]:
-    """Two output columns of the same volatile expression are two; one that is named twice is not."""
+    """Deduplicate expressions. Equal volatile expressions stay distinct unless they are the same object."""
     places = Places()
     return [expr for expr in exprs if places.add(expr)]
 
@@ -126,7 +129,7 @@ def _check_groupings(groupings: list[Grouping], keys: list[Expr], binder: ExprBi
 
 
 def _computed_once(st: BindContext, plan: Logical, keys: list[Expr]) -> tuple[Logical, list[Expr]]:
-    """Volatile keys as columns made below the aggregation, which looks at its keys more than once."""
+    """Compute volatile keys as columns below the aggregation, which evaluates its keys more than once."""
     made = {i: st.new_col(key.type, "key") for i, key in enumerate(keys) if is_volatile(key)}
     if not made:
         return plan, keys
@@ -156,7 +159,7 @@ def _lower_applies(binder: ExprBinder, plan: Logical, keys: list[Expr], exprs: l
 
 
 def _dependent_columns(plan: Logical, keys: list[Expr], exprs: list[Expr], binder: ExprBinder) -> list[Expr]:
-    """Columns used outside aggregates of tables whose whole primary key is grouped by (they depend on it)."""
+    """Return the ungrouped columns that are functionally dependent on a grouped primary key."""
     key_ids = {k.id for k in keys if isinstance(k, Col)}
     allowed: dict[int, int] = {}
     for scan in _scans(plan):

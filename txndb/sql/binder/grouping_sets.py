@@ -1,7 +1,7 @@
-"""GROUPING SETS, ROLLUP and CUBE: what a GROUP BY clause divides the rows by, one way after another.
+"""Binds GROUPING SETS, ROLLUP and CUBE.
 
-Each way is a grouping of its own over the same rows; their results follow each other, with NULL in place of the keys
-that a way does not have.
+Each grouping set is a separate aggregation over the same rows. The results are combined with UNION ALL, with NULL in
+place of the keys that a set does not have.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Keys = tuple[ast.Expr, ...]
 
 
 def grouping_sets(items: Sequence[ast.Expr], *, distinct: bool) -> list[Keys] | None:
-    """The keys of each way; None for an ordinary clause."""
+    """Return the keys of each grouping set, or None for a plain GROUP BY."""
     if not any(isinstance(item, ast.GroupingSet) for item in items):
         return None
     choices = [_ways(item) for item in items]
@@ -40,7 +40,7 @@ def grouping_sets(items: Sequence[ast.Expr], *, distinct: bool) -> list[Keys] | 
 
 
 def keys_of(*items: ast.Expr) -> Keys:
-    """Parentheses only gather keys, however deep."""
+    """Flatten parenthesized lists of keys, at any depth."""
     return tuple(
         key for item in items for key in (keys_of(*item.items) if isinstance(item, ast.RowExpr) else (item,))
     )
@@ -71,7 +71,7 @@ def group_by_sets(
     groupings: Sequence[Grouping],
     sets: Sequence[Sequence[int]],
 ) -> Logical:
-    """Rows of all keys, the aggregates, and a number for each GROUPING(…); `sets` are the places of the keys."""
+    """Plan rows of all keys, the aggregates and a number per GROUPING(…). `sets` holds indexes into `keys`."""
     if is_volatile_plan(plan):
         unnamed = ast.CommonTable("", (), ast.Query(body=ast.Values(rows=())))
         plan = Shared(plan.columns, plan, len(st.shared))
@@ -94,7 +94,7 @@ def _column(st: BindContext, key: Expr) -> Col:
 
 
 def _bits(grouping: Grouping, keys: Sequence[Expr], held: Sequence[int]) -> int:
-    """One bit an argument, 1 where the way does not have it."""
+    """Compute GROUPING(…): one bit per argument, which is 1 if the grouping set lacks it."""
     bits = 0
     for arg in grouping.args:
         bits = bits * 2 + (not any(keys[place] == arg for place in held))

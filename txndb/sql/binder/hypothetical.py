@@ -1,4 +1,4 @@
-"""`rank(v) WITHIN GROUP (ORDER BY k)` and its kin: where a further row would stand, which is a matter of counting."""
+"""Hypothetical-set aggregates such as `rank(v) WITHIN GROUP (ORDER BY k)`, which are computed by counting rows."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _ONE: Final = ast.Literal("integer", 1)
 
 
 def as_counts(call: ast.FunctionCall) -> ast.Expr:
-    """The call as an expression over `count`."""
+    """Rewrite the call as an expression over `count`."""
     name = call.name[-1]
     if len(call.args) != len(call.within):
         message = f"function {name} needs as many direct arguments as ordering columns"

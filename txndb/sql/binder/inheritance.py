@@ -1,7 +1,7 @@
-"""A table with all below it, as one relation.
+"""Treats a table and all its partitions or inheritance children as one append relation.
 
-Statements are bound against a stand-in (`expand_inheritance`): the table's columns, and two that say where a row is.
-The scan stays one through all rules, and becomes one for each member when operators are chosen (`appending`).
+Statements are bound against a synthetic descriptor (`expand_inheritance`): the table's columns, and two that locate a
+row. The scan stays one node through all rewrite rules, and physical planning turns it into one scan per table.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from txndb.sql.types.core import BOOL, RECORD, type_by_oid
 
 TABLEOID: Final = "tableoid"
 PROBES: Final = 4
-"""So many columns of a join's other side can bound the indexes of a family."""
+"""The number of columns from a join's other side that can constrain the index scans of child tables."""
 _OID: Final = type_by_oid(26)
 
 
 def is_family(table: TableDesc, *, only: bool) -> bool:
-    """Whether its name means other rows than those it stores."""
+    """Whether the table's name also covers the rows of partitions or inheritance children."""
     return bool(table.strategy or (table.child_ids and not only))
 
 
 def expand_inheritance(table: TableDesc) -> TableDesc:
-    """The stand-in. Its last columns are the id of a row's table, and the row as that stores it."""
+    """Return the append relation's descriptor. Its last two columns are a row's table id and the stored row."""
     at = table.next_position
     place = (
         ColumnDesc(at, TABLEOID, _OID.oid, hidden=True, generated=ALWAYS_NULL),
@@ -55,7 +55,7 @@ def is_append_rel(table: TableDesc) -> bool:
 
 
 def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
-    """The system column; NULL on the empty side of an outer join."""
+    """Return the system column `tableoid`, which is NULL on the null-extended side of an outer join."""
     value: Expr
     if is_append_rel(table):
         value = cols[-2]
@@ -67,14 +67,14 @@ def table_oid(table: TableDesc, cols: Sequence[Col], alias: str) -> ScopeColumn:
 
 
 def partition_key(exprs: ExprBinder, table: TableDesc) -> tuple[Expr, ...]:
-    """Over the columns of any of its family."""
+    """Bind a table's partition key over the columns of any table in its hierarchy."""
     return tuple(
         exprs.bind_known(restore(exprs.st.catalog, part.expression, table)) for part in table.partition_key
     )
 
 
 def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:
-    """Of the partitioned tables from this one down, by id."""
+    """Return the `PartitionLevel` of this table and of each partitioned table below it, by table id."""
     catalog = exprs.st.catalog
     return {
         one.id: PartitionLevel(one, division_of(catalog, one), partition_key(exprs, one))
@@ -84,7 +84,7 @@ def levels_of(exprs: ExprBinder, table: TableDesc) -> dict[int, PartitionLevel]:
 
 
 def partition_condition(exprs: ExprBinder, table: TableDesc) -> Expr:
-    """Whether a row is this table's at every level above it. Never NULL."""
+    """Bind the partition constraint: whether a row routes to this table at every level. It is never NULL."""
     catalog, tests = exprs.st.catalog, []
     for parent in ancestors_of(catalog, table):
         takes = partial(_takes, division_of(catalog, parent), table.id)

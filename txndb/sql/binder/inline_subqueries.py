@@ -1,7 +1,7 @@
-"""Subqueries that run in the midst of an expression, when their value is asked for.
+"""Subqueries that run inside an expression, at the moment their value is needed.
 
-They are for the places that have no operator to put an `Apply` below: RETURNING, ON CONFLICT, the actions of MERGE,
-the conditions of views that are written through; and for branches that call users' functions, and must not run unless
+They serve the places that have no operator to put an `Apply` below: RETURNING, ON CONFLICT, the actions of MERGE, and
+the conditions of updatable views. They also serve branches that call user-defined functions, which must not run unless
 they are taken.
 """
 
@@ -18,13 +18,13 @@ from txndb.sql.types.core import RECORD
 
 
 class InlineQuery:
-    """Called by the compiled expression with the statement's parameters and the outer columns that it reads."""
+    """A subquery that a compiled expression calls with the statement's parameters and the outer columns."""
 
     def __init__(self, plan: Logical, kind: str, outer: Sequence[int], st: BindContext) -> None:
         self.plan = plan
         self.kind = kind
         self.outer = outer
-        """The parameters that those columns are read as."""
+        """The parameters through which the plan reads the outer columns."""
         self.param_types = st.param_types
         self.operator: Any = None
         """The executor builds this at the first run, and again when its `inputs` have changed."""
@@ -35,11 +35,11 @@ class InlineQuery:
 
 
 _PARAMETERS: Final = Call(RECORD, "parameters", (), tuple, "p", False, "v", "session")
-"""All of the statement's, by their name in generated functions. Volatile, so that no rule moves or copies it."""
+"""All parameters of the statement (`p` in generated code). It is volatile, so that no rule moves or copies it."""
 
 
 def inlined(st: BindContext, applies: list[Any], expr: Expr, first: int = 0) -> Expr:
-    """The expression with the subqueries of `applies`, from `first` on, inside it; they are taken out of the list."""
+    """Inline the subqueries `applies[first:]` into the expression, and remove them from the list."""
     made: dict[int, Expr] = {}
 
     def put_in(node: Expr) -> Expr | None:
@@ -55,5 +55,5 @@ def inlined(st: BindContext, applies: list[Any], expr: Expr, first: int = 0) -> 
 
 
 def all_inlined(st: BindContext, applies: list[Any], exprs: Sequence[Expr]) -> tuple[Expr, ...]:
-    """`inlined` for several that share their subqueries."""
+    """Apply `inlined` to several expressions that share their subqueries."""
     return inlined(st, applies, MakeArray(RECORD, tuple(exprs))).children() if applies else tuple(exprs)

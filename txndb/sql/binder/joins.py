@@ -1,4 +1,8 @@
-"""Binding of JOIN: USING, conditions with subqueries, and a right side that reads the left one (LATERAL)."""
+"""Binds JOIN: USING, conditions with subqueries, and a right side that reads the left one (LATERAL).
+
+FROM t LEFT JOIN u USING (a)
+=> Join(LEFT, Scan(t), Scan(u), t.a = u.a)
+"""
 
 from __future__ import annotations
 
@@ -25,23 +29,23 @@ BindItem = Callable[[ast.FromItem, Scope, Scope | None], Logical]
 
 
 class QueryBinder(Protocol):
-    """What this needs of the query binder."""
+    """The part of the query binder that joins need."""
 
     st: BindContext
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """A binder of expressions."""
+        """Return an expression binder."""
 
 
 def looks_back(item: ast.FromItem) -> bool:
-    """Whether it, or an item that it joins, may refer to the items before it."""
+    """Whether a FROM item, or an item that it joins, may refer to the items before it."""
     return getattr(item, "lateral", False) or isinstance(item, ast.FunctionRef | ast.Join)
 
 
 def bind_join(
     binder: QueryBinder, bind_item: BindItem, item: ast.Join, scope: Scope, before: Scope | None
 ) -> tuple[Logical, Scope]:
-    """The plan, and the names it has. `before`: what its lateral items may look into beside the join itself."""
+    """Return a join's plan and scope. `before` is the scope outside the join that its lateral items may read."""
     kind = "INNER" if item.kind == "CROSS" else item.kind
     left_names, right_names, names = scope.beside(), scope.beside(), scope.beside()
     left = bind_item(item.left, left_names, before if looks_back(item.left) else None)
@@ -67,11 +71,11 @@ def bind_join(
 
 
 def marked(st: BindContext, side: Logical, names: Scope) -> Logical:
-    """A side that may be missing, with a column that tells its absence from a row of NULLs."""
+    """Give the nullable side of an outer join a column that distinguishes a missing row from a row of NULLs."""
     unmarked = [table for table in names.tables if table not in names.marks]
     if not unmarked:
         return side
-    if isinstance(side, Scan):  # it stays one, so that an index can serve the join
+    if isinstance(side, Scan):  # it stays a plain scan, so that an index can serve the join
         by_position = dict(zip((column.position for column in side.table.columns), side.columns, strict=True))
         names.marks |= dict.fromkeys(unmarked, by_position[side.table.primary.columns[0]])
         return side
@@ -83,7 +87,7 @@ def marked(st: BindContext, side: Logical, names: Scope) -> Logical:
 def joined(
     st: BindContext, kind: JoinKind, left: Logical, right: Logical, conditions: list[Expr], lateral: Scope
 ) -> Logical:
-    """A join, or the right side for each left row if it has read something through `lateral`."""
+    """Build a `Join`, or a lateral `Apply` if the right side has read a column through `lateral`."""
     columns = (*left.columns, *right.columns)
     if not lateral.outer:
         return Join(columns, kind, left, right, tuple(conditions))
@@ -101,8 +105,8 @@ def joined(
 def _with_subqueries(
     exprs: ExprBinder, left: Logical, right: Logical, condition: Expr
 ) -> tuple[Logical, Logical, Expr]:
-    """An outer join's condition cannot be tested above it. A subquery that reads one side runs for the rows of that
-    side; one that reads both runs inside the condition."""
+    """Place the subqueries of an outer join's condition, which cannot be evaluated above the join. A subquery that
+    reads one side is applied to that side. One that reads both, or is volatile, is inlined."""
     condition = where_reached(exprs, condition, 0)
     sides, of_both = [left, right], []
     for subquery in list(exprs.applies):
@@ -118,7 +122,7 @@ def _with_subqueries(
 
 
 def _merge_columns(st: BindContext, item: ast.Join, left: Scope, right: Scope, names: Scope) -> list[Expr]:
-    """The equalities of USING or NATURAL; the merged columns become the first of `names`."""
+    """Return the equalities of USING or NATURAL, and put the merged columns first in `names`."""
     using = item.using
     if item.natural:
         rights = {c.name for c in right.columns if c.starred}
@@ -151,7 +155,7 @@ def _merge_columns(st: BindContext, item: ast.Join, left: Scope, right: Scope, n
 
 
 def _take_name(side: Scope, name: str, word: str) -> ScopeColumn:
-    """A column of USING, which is known by its table only from now on."""
+    """Find a USING column on one side. From now on, only its qualified name refers to it."""
     found = side.lookup((name,))
     if not found:
         raise sql_error("42703", f'column "{name}" specified in USING clause does not exist in {word} table')

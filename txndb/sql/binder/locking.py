@@ -71,7 +71,7 @@ def _from_items(clause: ast.Locking, plan: Logical, scope: Scope) -> list[Logica
 
 
 def _scans_in(plan: Logical) -> Iterator[Scan]:
-    """The scans that a locking clause reaches. A subquery in an expression and a materialized CTE are only read."""
+    """Yield the scans that a locking clause reaches. Expression subqueries and materialized CTEs are only read."""
     if isinstance(plan, Scan):
         yield plan
     elif not isinstance(plan, Shared):
@@ -81,7 +81,7 @@ def _scans_in(plan: Logical) -> Iterator[Scan]:
 
 
 def _targets(plan: Logical, wanted: Wanted) -> Iterator[LockTarget]:
-    """The tables that are locked with NOWAIT or SKIP LOCKED, each with the columns that identify a row."""
+    """Yield the tables that are locked with NOWAIT or SKIP LOCKED, each with the columns that identify a row."""
     if isinstance(plan, Scan):
         lock, policy = wanted.get(plan.columns[0].id, (Lock.NONE, "BLOCK"))
         if policy != "BLOCK":

@@ -1,4 +1,4 @@
-"""Binding of MERGE: its source joined with its target, and for each WHEN a condition and values over that row."""
+"""Binds MERGE: the source is joined with the target, and each WHEN gets a condition and values over that row."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ from txndb.sql.types.core import BOOL
 
 
 def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
-    """MERGE."""
     st, queries = binder.st, binder.queries
     _check_clauses(node)
     found = st.find_relation(node.table)

@@ -1,8 +1,8 @@
-"""Which of the functions that users made a call means, and of which types its parameters are then.
+"""Overload resolution for user-defined functions, and the concrete types of their polymorphic parameters.
 
-Each function of the name becomes a candidate with one declared type for each argument as it is written: defaults left
-out, VARIADIC repeated, named ones in the call's order. Of candidates with the same types the one earlier in the search
-path counts; among the rest `functions.resolve` chooses, as it does for what is built in.
+Each function of that name becomes a candidate with one declared type per written argument: defaults are left out,
+VARIADIC is repeated, and named arguments are in the call's order. Among candidates with the same types, the one earlier
+in the search path wins. `functions.resolve` chooses among the rest, as it does for built-in functions.
 
 Reference: PostgreSQL 15 documentation, 10.3 "Functions".
 """
@@ -27,26 +27,26 @@ from txndb.sql.plan.expr import Const
 from txndb.sql.types.core import ANY, SqlType, type_by_oid
 
 _FAMILIES: Final = ((2277, 2283, 2776, 3500), (5077, 5078))
-"""The polymorphic types that stand for one type together: anyelement's, and anycompatible's."""
+"""The two families of polymorphic types, anyelement and anycompatible. Each resolves to one element type."""
 _ELEMENTS: Final = {2277: 2283, 5078: 5077}
 
 
 class Overload(NamedTuple):
-    """A function as one call would use it; None is the built-in one."""
+    """A candidate function as one call would use it. `function` is None for the built-in one."""
 
     function: FunctionDesc | None
     args: tuple[int, ...]
     places: tuple[int, ...] = ()
-    """For each argument of the call, the parameter that it is for."""
+    """The index of the parameter that each argument of the call is passed to."""
     spread: bool = False
-    """Whether the last ones are elements of a VARIADIC array."""
+    """Whether the last arguments are the elements of a VARIADIC array."""
     rank: int = -1
 
 
 def visible_functions(
     st: BindContext, parts: Sequence[str], position: int = 1
 ) -> list[tuple[int, FunctionDesc]]:
-    """The functions that a name may mean, each with the place of its schema in the path."""
+    """Return the functions that a name may refer to, each with its schema's rank in the search path."""
     found = st.catalog.overloads(st.info.database_id, parts[-1])
     if not found:
         return []
@@ -56,14 +56,14 @@ def visible_functions(
 
 
 def callable_functions(st: BindContext, call: ast.FunctionCall) -> list[tuple[int, FunctionDesc]]:
-    """Return the users' functions that a call may mean. A call in a stored definition has been resolved."""
+    """Return the user-defined candidates for a call. A call in a stored definition is already resolved."""
     if not call.oid:
         return visible_functions(st, call.name, call.pos)
     return [] if call.oid == ast.BUILT_IN else [(0, cast(FunctionDesc, st.catalog.by_id(call.oid)))]
 
 
 def argument_names(call: ast.FunctionCall) -> list[str]:
-    """The names of a call's last arguments; 42601 for one twice, or before one without."""
+    """Return the names of a call's named arguments. Raise 42601 for a duplicate or a later positional one."""
     names: list[str] = []
     for arg in call.args:
         if not isinstance(arg, ast.NamedArg):
@@ -97,13 +97,13 @@ def _overload(rank: int, function: FunctionDesc, call: ast.FunctionCall, names: 
 
 
 def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) -> tuple[int, ...] | None:
-    """The types that the system's function of that name would take."""
+    """Return the argument types that the built-in function of this name would take, if there is one."""
     name = call.name[-1]
     found = st.virtual.find_function(name, len(actual))
     if found is not None:
         return found.arg_oids
     for row in FUNCTIONS.get(name, ()):
-        if row.variadic == ANY and len(row.args) <= len(actual):  # it takes all, and matches none exactly
+        if row.variadic == ANY and len(row.args) <= len(actual):  # it accepts any type, but never exactly
             return row.args + (ANY.oid,) * (len(actual) - len(row.args))
     with suppress(TxndbError):
         if name in SET_RETURNING:
@@ -118,8 +118,8 @@ def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) ->
 def choose_overload(
     st: BindContext, call: ast.FunctionCall, actual: list[SqlType], domains: Sequence[int]
 ) -> Overload | None:
-    """The function that a call means; None if none fits, 42725 if several do. `domains`: of the arguments, where that
-    is known."""
+    """Choose the function for a call. Return None if none fits, and raise 42725 if several do. `domains` holds the
+    domain id of each argument, where it is known."""
     names = argument_names(call)
     visible = callable_functions(st, call)
     candidates = [made for rank, f in visible if (made := _overload(rank, f, call, names)) is not None]
@@ -149,7 +149,7 @@ def choose_overload(
 
 
 def concrete_types(declared: Sequence[int], actual: Sequence[SqlType]) -> Callable[[int], SqlType]:
-    """What each type stands for where arguments of the `declared` types are of the `actual` ones."""
+    """Return a function that maps a declared type to its concrete type, given the `actual` argument types."""
     elements: dict[int, SqlType | None] = {}
     for family in _FAMILIES:
         own = tuple(oid if oid in family else 0 for oid in declared)
@@ -158,6 +158,6 @@ def concrete_types(declared: Sequence[int], actual: Sequence[SqlType]) -> Callab
 
 
 def is_determined(oid: int, inputs: Iterable[int]) -> bool:
-    """Whether inputs of these types say what a result of that type is."""
+    """Whether inputs of these types determine the concrete type of a result declared as `oid`."""
     given = set(inputs)
     return all(oid not in family or not given.isdisjoint(family) for family in _FAMILIES)

@@ -1,7 +1,10 @@
-"""Row-level security: the policies of a table as conditions over its rows.
+"""Row-level security: binds the policies of a table as conditions over its rows.
 
-A row has to pass one permissive policy and all restrictive ones. Those of the table that is named count, also for the
-rows of its partitions and children.
+    FROM t, after CREATE POLICY p ON t USING (a > 0)
+    => Barrier(Filter(Scan(t), a > 0))
+
+A row must pass one permissive policy and all restrictive ones. The policies of the named table apply, also to the rows
+of its partitions and children.
 """
 
 from __future__ import annotations
@@ -31,16 +34,16 @@ from txndb.sql.types.core import BOOL
 
 
 class QueryBinder(Protocol):
-    """What this needs of the query binder."""
+    """The part of the query binder that policies need."""
 
     st: BindContext
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """A binder of expressions."""
+        """Return an expression binder."""
 
 
 def policy_binder(queries: QueryBinder, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
-    """Over a row of the table. Nobody needs a right on the columns that a policy reads there."""
+    """Return a binder over a row of the table. The columns that a policy reads there need no privilege."""
     scope = Scope()
     scope.tables.append(table.name)
     for column, col in zip(table.columns, cols, strict=True):
@@ -52,7 +55,7 @@ def policy_binder(queries: QueryBinder, table: TableDesc, cols: Sequence[Col]) -
 
 
 class Policies:
-    """Those that restrict a role in a table, over the columns of one scan."""
+    """The policies that restrict one role on a table, bound over the columns of one scan."""
 
     def __init__(self, queries: QueryBinder, demand: Demand, table: TableDesc, cols: Sequence[Col]) -> None:
         if not queries.st.info.row_security:
@@ -79,7 +82,7 @@ class Policies:
         return bound
 
     def _conditions(self, command: str, *, new: bool = False) -> list[tuple[str, Expr]]:
-        """The permissive ones together, then each restrictive one with its name."""
+        """Return the OR of the permissive policies, then each restrictive policy with its name."""
         permissive, restrictive = [], []
         for policy in self._table.policies:
             text = policy.check if new and policy.check is not None else policy.using
@@ -97,7 +100,7 @@ class Policies:
         return [("", Or(BOOL, tuple(permissive)) if permissive[1:] else permissive[0]), *restrictive]
 
     def visible(self, rows: Logical, *commands: str, widened: bool = False) -> Logical:
-        """The rows that pass for all these commands. `widened`: subqueries may add their columns, which is faster."""
+        """Filter rows by the policies of all these commands. With `widened`, subqueries may add columns (faster)."""
         conditions = tuple(dict.fromkeys(one for command in commands for _, one in self._conditions(command)))
         if widened:
             rows = self._exprs.take_applies(rows)
@@ -106,7 +109,7 @@ class Policies:
         )
 
     def tests(self, command: str, *, new: bool, which: str = "new row") -> tuple[Expr, ...]:
-        """Conditions that are true, or raise 42501."""
+        """Return the policy checks of a command, as expressions that are true or raise 42501."""
         tests = []
         for name, condition in self._conditions(command, new=new):
             message = f'{which} violates row-level security policy{name} for table "{self._table.name}"'
@@ -123,7 +126,7 @@ def _must_hold(message: str, holds: bool | None) -> bool:
 
 
 def readable(queries: QueryBinder, scan: Scan, rows: Logical) -> Logical:
-    """Those of a scan's `rows` that may be read."""
+    """Filter a scan's `rows` by the SELECT policies of its table."""
     demand = queries.st.demands.of_scans[scan.columns[0].id]
     if not queries.st.demands.is_restricted(demand, scan.table):
         return rows
@@ -131,7 +134,7 @@ def readable(queries: QueryBinder, scan: Scan, rows: Logical) -> Logical:
 
 
 def lockable(queries: QueryBinder, scan: Scan) -> Logical:
-    """The rows that may be locked: that takes UPDATE, also on the views between the locking clause and the table."""
+    """Filter a scan by the UPDATE policies. Locking needs UPDATE on the table and on the views on the way to it."""
     demands = queries.st.demands
     demand = demands.of_scans[scan.columns[0].id]
     above: Demand | None = demand

@@ -1,6 +1,6 @@
-"""The rights that a statement needs: gathered where its names are resolved, and tested before there is a plan.
+"""The privileges that a statement requires, collected as names are resolved and checked before a plan exists.
 
-So whoever has a plan may run it. Plans are kept by role and catalogue version, and use what their rights rest on (D9).
+So any plan may be run. Plans are cached by role and catalog version, and depend on what grants the privileges (D9).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from txndb.sql.catalog.virtual import VirtualTable
 
 
 class Demand:
-    """On a relation where it is named once, of the role whose rights count there. `via`: the view that names it."""
+    """The privileges that one reference to a relation requires of a role. `via` is the view that references it."""
 
     __slots__ = ("authority", "columns", "relation", "via")
 
@@ -26,7 +26,7 @@ class Demand:
         self.authority = authority
         self.via = via
         self.columns: dict[str, set[int]] = {}
-        """Positions by right; without any, one column will do."""
+        """The column positions for each privilege. With an empty set, the privilege on any one column is enough."""
 
     def add(self, right: str, positions: Iterable[int] = ()) -> None:
         self.columns.setdefault(right, set()).update(positions)
@@ -40,20 +40,20 @@ class Demand:
 
 
 class RequiredPrivileges:
-    """One statement's."""
+    """All the privileges that one statement requires."""
 
     def __init__(self, user: AclChecker) -> None:
         self.user = user
         self.via: Demand | None = None
         self.authority = user
-        """Whose rights on relations count for what is being bound."""
+        """The role whose privileges on relations apply to the part that is being bound."""
         self.functions: list[FunctionDesc] = []
         self.of_scans: dict[int, Demand] = {}
-        """By the id of a scan's first column."""
+        """The demand of each scan, by the id of its first column."""
         self.filled = 0
-        """The table that the statement's own DDL fills with a query's rows: that takes no right on it."""
+        """The id of the table that the statement's own DDL fills from a query, which needs no privilege on it."""
         self.with_policies = True
-        """False while a query is bound for its names and types alone."""
+        """False while a query is bound only for its names and types."""
         self.in_policies: list[int] = []
         """The tables whose policies are being bound."""
         self._relations: list[Demand] = []
@@ -82,7 +82,7 @@ class RequiredPrivileges:
             self.via = outer
 
     def check_all(self) -> None:
-        """42501."""
+        """Raise 42501 if a required privilege is missing."""
         for table in self._refused:
             raise sql_error("42501", f"permission denied for table {table.name}")
         for demand in self._relations:

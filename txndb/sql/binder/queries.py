@@ -1,7 +1,10 @@
-"""Binding of queries: SELECT, VALUES and set operations to logical plans.
+"""Binds SELECT, VALUES and set operations to logical plans.
 
-The order is SQL's: FROM, WHERE, GROUP BY and aggregates, HAVING, target list, DISTINCT, ORDER BY, LIMIT. Sort keys
-that are not output columns travel as extra columns of the projection and are cut off after the sort.
+    SELECT a FROM t WHERE b > 0 ORDER BY a LIMIT 5
+    => Limit(Sort(Project(Filter(Scan(t), b > 0), a), a), 5)
+
+The order is SQL's: FROM, WHERE, GROUP BY and aggregates, HAVING, target list, DISTINCT, ORDER BY, LIMIT. Sort keys that
+are not output columns are extra columns of the projection, which are dropped after the sort.
 """
 
 from __future__ import annotations
@@ -68,7 +71,7 @@ class _Target(msgspec.Struct):
     node: ast.Expr
 
     def is_written(self, node: ast.Expr) -> bool:
-        """Whether that is its text; a star is the text of none of its columns."""
+        """Whether the target is written as `node`. The columns that a star expands to never match."""
         return self.node == node and not isinstance(node, ast.Star | ast.FieldSelect)
 
 
@@ -79,15 +82,15 @@ class QueryBinder:
         self.st = statement
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """A binder of expressions in `scope`."""
+        """Return an expression binder for `scope`."""
         return ExprBinder(self.st, scope, self.bind_query, clause=clause, aggregates=aggregates)
 
     def bind_query(
         self, query: ast.Query, scope: Scope, *, keep_unknown: bool = False
     ) -> tuple[Logical, list[str]]:
-        """A whole query in a fresh scope (whose parent is the enclosing query's); its plan and column names.
+        """Bind a query in a new scope, whose parent is the enclosing query's. Return its plan and column names.
 
-        With `keep_unknown` untyped constants of the target list stay so, for `settle_unknown`.
+        With `keep_unknown`, untyped constants in the target list stay untyped, for `settle_unknown`.
         """
         self.st.define(query.with_, scope)
         try:
@@ -124,7 +127,7 @@ class QueryBinder:
         return plan, names
 
     def with_ties(self, query: ast.Query, plan: Logical, items: Sequence[SortItem], scope: Scope) -> Logical:
-        """The first rows in order, and those that are equal to the last of them."""
+        """Plan FETCH FIRST … WITH TIES: the first rows in order, and the peers of the last of them."""
         if query.locking and query.locking[0].wait == "SKIP LOCKED":
             raise sql_error("42601", "SKIP LOCKED and WITH TIES options cannot be used together")
         order = tuple((item.expr, item.descending, item.nulls_first) for item in items)
@@ -147,7 +150,7 @@ class QueryBinder:
         return limited if isinstance(limited, Limit) else Project(plan.columns, limited, plan.columns)
 
     def _bounds(self, query: ast.Query, scope: Scope, first: InitPlans) -> list[Expr | None]:
-        """LIMIT and OFFSET."""
+        """Bind the expressions of LIMIT and OFFSET."""
         bounds: list[Expr | None] = []
         for node, clause in ((query.limit, "LIMIT"), (query.offset, "OFFSET")):
             if node is None:
@@ -164,7 +167,7 @@ class QueryBinder:
     def bind_values(
         self, body: ast.Values, scope: Scope, targets: list[SqlType] | None = None
     ) -> tuple[Logical, list[str]]:
-        """VALUES; the types are unified by column, except where `targets` says what INSERT wants."""
+        """Bind VALUES. Each column gets a common type, except where `targets` gives the types that INSERT needs."""
         exprs = self.exprs(scope.beside(), "VALUES")
         rows = [exprs.values_of(ast.RowExpr(row)) for row in body.rows]
         width = len(rows[0])
@@ -238,7 +241,7 @@ class QueryBinder:
         return plan, names
 
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
-        """One side of a set operation; its untyped constants stay so."""
+        """Bind one operand of a set operation. Its untyped constants stay untyped."""
         inner = scope.beside()
         if isinstance(body, ast.Query):
             result = self.bind_query(body, inner, keep_unknown=True)
@@ -247,7 +250,7 @@ class QueryBinder:
         return result
 
     def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """The plan with its untyped constants read as `types` (as text where that is not possible)."""
+        """Coerce the plan's untyped constants to `types`, or to text where that is not possible."""
         if not any(c.type.oid == UNKNOWN.oid for c in plan.columns):
             return plan
         if not isinstance(plan, Project):
@@ -264,7 +267,7 @@ class QueryBinder:
         return Project(tuple(cols), below, tuple(exprs))
 
     def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """The plan with its columns coerced to `types`."""
+        """Coerce the plan's columns to `types`."""
         if all(c.type == t for c, t in zip(plan.columns, types, strict=True)):
             return plan
         exprs = tuple(coerce(self.st, c, t, "i") for c, t in zip(plan.columns, types, strict=True))
@@ -275,7 +278,7 @@ class QueryBinder:
         return Project(cols, plan, exprs)
 
     def _sort_output(self, query: ast.Query, plan: Logical, names: list[str], scope: Scope) -> Logical:
-        """ORDER BY of a set operation or VALUES: output columns only."""
+        """Bind the ORDER BY of a set operation or VALUES, which may name only output columns."""
         exprs = self.exprs(scope, "ORDER BY")
         items: list[SortItem] = []
         for key in query.order_by:
@@ -301,7 +304,7 @@ class QueryBinder:
 def output_column(
     node: ast.Expr, names: list[str], columns: list[Col], clause: str = "ORDER BY"
 ) -> Col | None:
-    """The output column that an ORDER BY or GROUP BY item means by position or name."""
+    """Return the output column that an ORDER BY or GROUP BY item refers to by position or name."""
     if isinstance(node, ast.Literal) and node.kind != "integer":
         raise sql_error("42601", f"non-integer constant in {clause}", position=node.pos)
     if isinstance(node, ast.Literal):
@@ -347,7 +350,7 @@ class SelectBinder:
         self.exprs.sets_allowed = True
 
     def bind(self) -> tuple[Logical, list[str]]:
-        """The plan and the output columns' names."""
+        """Return the plan and the names of its output columns."""
         select = self.select
         if select.into is not None:
             raise sql_error("42601", "SELECT ... INTO is not allowed here", position=select.into.name.pos)
@@ -408,7 +411,7 @@ class SelectBinder:
         return plan, names
 
     def _bind_windows(self) -> None:
-        """Resolve the names in the WINDOW clause, of which no call may use all."""
+        """Resolve all names in the WINDOW clause, including those of windows that no call uses."""
         exprs = self.queries.exprs(self.scope, "window definitions", aggregates=True)
         for spec in (window.spec for window in self.select.windows):
             bounds = (spec.frame.start, spec.frame.end) if spec.frame else ()
@@ -433,7 +436,7 @@ class SelectBinder:
         items: list[SortItem],
         on: list[Expr],
     ) -> Logical:
-        """A sorted DISTINCT ON chooses its rows before the set-returning functions that it does not look at run."""
+        """Plan a sorted DISTINCT ON, which chooses its rows before set-returning functions outside its keys run."""
         plain = [expr for expr in outputs if not contains_set(expr)]
         early = [*plan.columns, *plain]
         plan = self._output(plan, ["early"] * len(early), early, keys, items, on)
@@ -442,7 +445,7 @@ class SelectBinder:
         return Project(tuple(self._columns(names, exprs)), plan, tuple(exprs))
 
     def _distinct_key(self, node: ast.Expr, targets: list[_Target]) -> Expr:
-        """One of DISTINCT ON."""
+        """Bind one expression of DISTINCT ON."""
         probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
         column = output_column(node, [t.name for t in targets], probes, "SELECT DISTINCT ON")
         return (
@@ -479,7 +482,7 @@ class SelectBinder:
         return group(self.st, self.exprs, plan, keys, exprs, places)
 
     def _must_name_first_output(self, node: ast.Expr, key: Expr, targets: list[_Target]) -> None:
-        """Equal keys are one here. In PostgreSQL a set may hold one of two equal outputs, and the other is NULL."""
+        """Reject a grouping set key that names the second of two equal outputs. PostgreSQL keeps those apart."""
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return
         probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
@@ -491,7 +494,7 @@ class SelectBinder:
     def _sets_first(
         self, plan: Logical, keys: list[Expr], exprs: list[Expr]
     ) -> tuple[Logical, list[Expr], list[Expr]]:
-        """What is grouped by is there before."""
+        """Evaluate the set-returning functions in GROUP BY keys below the aggregation."""
         plan, lowered = add_sets(self.st, self.exprs.take_applies(plan), keys)
         made = list(zip(keys, lowered, strict=True))
 
@@ -521,7 +524,7 @@ class SelectBinder:
         return targets[at].expr
 
     def _written_as(self, node: ast.Expr, targets: list[_Target]) -> Expr | None:
-        """Find the output column that is written as this key is. Subqueries that are written alike would be two."""
+        """Find the output that is written like this key, so that an identical subquery is not bound twice."""
         found = (at for at, target in enumerate(targets) if self.exprs.applies and target.is_written(node))
         return next((self._output_at(node, targets, at) for at in found), None)
 
@@ -537,7 +540,7 @@ class SelectBinder:
     def _output_expr(
         self, node: ast.Expr, names: list[str], targets: list[_Target], clause: str
     ) -> Expr | None:
-        """What an ORDER BY item or GROUP BY position or name means, if it is an output column."""
+        """Return the output expression that an ORDER BY or GROUP BY item refers to by position or name, if any."""
         if not isinstance(node, ast.Literal | ast.ColumnRef):
             return None
         yield_point(len(targets) // 4)
@@ -551,7 +554,7 @@ class SelectBinder:
         return None if col is None else self._output_at(node, targets, -1 - col.id)
 
     def _group_key(self, node: ast.Expr, targets: list[_Target]) -> Expr:
-        """GROUP BY: an input column wins over an output name (PostgreSQL's rule)."""
+        """Bind a GROUP BY key. As in PostgreSQL, an input column wins over an output name."""
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return self.exprs.bind(node)
         key = self._output_expr(node, [t.name for t in targets], targets, "GROUP BY")
@@ -577,7 +580,7 @@ class SelectBinder:
         items: list[SortItem],
         distinct_by: list[Expr],
     ) -> Logical:
-        """Projection, DISTINCT and ORDER BY."""
+        """Add the projection, DISTINCT and ORDER BY to the plan."""
         exprs = list(outputs)
         cols = self._columns(names, exprs)
         keys: list[SortItem] = []
@@ -628,7 +631,7 @@ class SelectBinder:
         return plan
 
     def _columns(self, names: list[str], exprs: list[Expr]) -> list[Col]:
-        """Output columns: a plain column keeps its id unless it is already there."""
+        """Create the output columns. A plain column keeps its id the first time it is output."""
         cols: list[Col] = []
         seen: set[int] = set()
         for name, expr in zip(names, exprs, strict=True):
@@ -669,15 +672,15 @@ class SelectBinder:
 
 
 def _volatile_outputs(cols: list[Col], exprs: list[Expr], compared: list[Expr]) -> set[int]:
-    """Places of the volatile ones that nothing is compared by: they are evaluated in the order of the result, so that
-    numbers drawn from a sequence follow it."""
+    """Return the indexes of volatile outputs that are not sort or DISTINCT keys. They are evaluated after the sort, so
+    that sequence numbers follow the order of the result."""
     return {
         i for i, (c, e) in enumerate(zip(cols, exprs, strict=True)) if is_volatile(e) and c not in compared
     }
 
 
 def _project_early(plan: Logical, cols: list[Col], exprs: list[Expr], late: set[int]) -> Logical:
-    """The other columns, and what the `late` ones need."""
+    """Project the outputs that are not `late`, and the columns that the `late` ones read."""
     made = {c: e for i, (c, e) in enumerate(zip(cols, exprs, strict=True)) if i not in late}
     for i in late:
         for col in columns_of(exprs[i]).values():

@@ -1,6 +1,7 @@
-"""WITH RECURSIVE: a first query gives rows, a second one makes more of them, until it finds none.
+"""Binds WITH RECURSIVE. The recursive term reads, under the CTE's name, the rows that the last round added.
 
-The second query reads, under the common table's own name, the rows that the last round has added.
+WITH RECURSIVE r(n) AS (VALUES (1) UNION SELECT n + 1 FROM r WHERE n < 5)
+=> Recursive(ValuesRows(1), Project(Filter(WorkingRows, n < 5), n + 1))
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from txndb.sql.types.core import TEXT, UNKNOWN, SqlType
 
 
 class Recursion(msgspec.Struct):
-    """A common table whose second query is being bound."""
+    """A CTE whose recursive term is being bound."""
 
     table: ast.CommonTable
     names: list[str]
@@ -32,36 +33,36 @@ class Recursion(msgspec.Struct):
     number: int
     parent: Scope | None
     uses: set[int] = set()
-    """Where it is named; a common table within the second query is bound at each of its own uses."""
+    """The positions of its references. This is a set because a CTE nested in the term is bound at each use."""
     added: int = 0
-    """How many of the columns are those of SEARCH and CYCLE."""
+    """The number of columns that SEARCH and CYCLE added."""
 
 
 class QueryBinder(Protocol):
-    """What this needs of the query binder."""
+    """The part of the query binder that recursive CTEs need."""
 
     st: BindContext
 
     def bind_operand(self, body: ast.QueryBody, scope: Scope) -> tuple[Logical, list[str]]:
-        """One side of a set operation."""
+        """Bind one operand of a set operation."""
 
     def settle_unknown(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """With untyped constants read as these types."""
+        """Coerce the plan's untyped constants to these types."""
 
     def retype(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """With the columns coerced."""
+        """Coerce the plan's columns to these types."""
 
     def exprs(self, scope: Scope, clause: str, *, aggregates: bool = False) -> ExprBinder:
-        """A binder of expressions."""
+        """Return an expression binder."""
 
 
 def names_itself(table: ast.CommonTable) -> bool:
-    """Whether the common table's query reads the common table."""
+    """Whether a CTE's query references the CTE itself."""
     return _place_of_name(table.query, table.name) > 0
 
 
 def _place_of_name(tree: object, name: str) -> int:
-    """Where it is first named, but for the places where a common table further in has the same name."""
+    """Return the position of the first reference to `name` that no inner CTE shadows, or 0."""
     if isinstance(tree, ast.TableRef):
         return (tree.pos or 1) if tree.name.parts == (name,) else 0  # restored syntax has no positions
     if isinstance(tree, ast.Query):
@@ -79,7 +80,7 @@ def _place_of_name(tree: object, name: str) -> int:
 
 
 def _place(tree: ast.Node, is_meant: Callable[[ast.Node], bool]) -> int:
-    """Where the first such node is written; 0: there is none."""
+    """Return the position of the first matching node, or 0 if there is none."""
     stack: list[object] = [tree]
     found = 0
     while stack:
@@ -94,7 +95,7 @@ def _place(tree: ast.Node, is_meant: Callable[[ast.Node], bool]) -> int:
 
 
 def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
-    """The two queries; an error where the common table has another form."""
+    """Return the UNION of the non-recursive and the recursive term. Raise if the CTE has another form."""
     body = query.body
     while isinstance(body, ast.Query) and not (body.order_by or body.limit or body.offset or body.with_):
         body = body.body
@@ -127,7 +128,7 @@ def _union_of(table: ast.CommonTable, query: ast.Query) -> ast.SetOperation:
 
 
 def bind_recursive(binder: QueryBinder, table: ast.CommonTable, scope: Scope) -> tuple[Logical, list[str]]:
-    """The plan of a common table that reads itself, and its columns' names."""
+    """Return the plan and the column names of a recursive CTE."""
     st, query = binder.st, table.query
     assert isinstance(query, ast.Query)
     body = _union_of(table, query)
@@ -146,7 +147,7 @@ def _rounds(
     base, names = binder.bind_operand(body.left, scope)
     base = binder.settle_unknown(base, [TEXT if c.type.oid == UNKNOWN.oid else c.type for c in base.columns])
     if len(table.columns) > len(names):
-        return base, names  # which the caller refuses
+        return base, names  # the caller reports this error
     names = [*table.columns, *names[len(table.columns) :]]
     trail, second = SearchCycleColumns(binder.exprs(Scope(), "CYCLE"), table, names), body.right
     if trail.names:
@@ -186,7 +187,7 @@ def _rounds(
 def reference(
     st: BindContext, recursion: Recursion, scope: Scope, position: int
 ) -> tuple[Logical, list[str]]:
-    """The common table's name in its own second query."""
+    """Bind the reference to a CTE in its own recursive term."""
     name = recursion.table.name
     recursion.uses.add(position)
     if len(recursion.uses) > 1:
@@ -203,7 +204,7 @@ def reference(
 
 
 def _check(plan: Logical, recursion: Recursion, body: ast.QueryBody) -> bool:
-    """Whether the working rows are read below; 42P19 where that has no meaning."""
+    """Whether the plan reads the working table. Raise 42P19 if it does so where that is not allowed."""
     if isinstance(plan, WorkingRows):
         return plan.number == recursion.number
     found = [_check(child, recursion, body) for child in plan.inputs()]

@@ -1,6 +1,6 @@
-"""A row against a subquery of several columns: `(a, b) IN (…)`, `(a, b) < ALL (…)`, `(a, b) = (SELECT …)`.
+"""Compares a row with a multi-column subquery: `(a, b) IN (…)`, `(a, b) < ALL (…)`, `(a, b) = (SELECT …)`.
 
-The subquery's rows travel as tuples in one column. IN hashes them; the other comparisons go through all.
+The subquery returns its rows as tuples in one column. IN hashes them, and the other comparisons scan them all.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ Compare = Callable[[Any, Any], Any]
 
 
 class Binder(Protocol):
-    """What this needs of a binder of expressions."""
+    """The part of the expression binder that row subqueries need."""
 
     st: BindContext
 
     def inner_query(self, query: ast.Query) -> tuple[Logical, Scope]:
-        """A subquery's plan and scope."""
+        """Return a subquery's plan and scope."""
 
     def apply(self, plan: Logical, inner: Scope, kind: ApplyKind, type_: SqlType) -> Col:
-        """The column that will hold its result."""
+        """Record a subquery, and return the column that will hold its result."""
 
 
 class RowQuery:
@@ -52,7 +52,7 @@ class RowQuery:
         return self._exprs.apply(plan, self._inner, kind, row.type)
 
     def single(self) -> list[tuple[Expr, Expr]]:
-        """Each value with that of the only row, or NULL."""
+        """Pair each value with the matching column of the subquery's only row, which is NULL if there is no row."""
         row = self._rows("scalar", self._plan.columns)
         return [
             (value, Call(column.type, f"column {at}", (row,), itemgetter(at)))
@@ -60,7 +60,7 @@ class RowQuery:
         ]
 
     def quantified(self, op: str, *, every: bool) -> Expr:
-        """`op ANY`, or `op ALL`."""
+        """Bind `op ANY`, or `op ALL` if `every` is set."""
         st = self._exprs.st
         if op in ("=", "<>"):
             pairs = [
@@ -109,7 +109,7 @@ def _quantify(op: str, tests: list[tuple[Compare, Compare]], every: bool, row: A
 
 
 def _compare(op: str, tests: list[tuple[Compare, Compare]], left: Any, right: Any) -> bool | None:
-    """The first pair that differs decides. A NULL before it leaves the order unknown, but not the equality."""
+    """Compare two rows by their first unequal pair. An earlier NULL makes order unknown, but not inequality."""
     unknown = False
     for (equal, test), a, b in zip(tests, left, right, strict=True):
         if a is None or b is None:

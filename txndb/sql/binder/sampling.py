@@ -1,6 +1,6 @@
-"""TABLESAMPLE: a row is taken if the hash of a seed and its primary key is small enough.
+"""TABLESAMPLE: a row is selected if the hash of a seed and its primary key is small enough.
 
-So a seed gives the same rows on every node and through every index. There are no blocks: SYSTEM is BERNOULLI.
+A seed therefore selects the same rows on every node and through every index. Without blocks, SYSTEM is BERNOULLI.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _HASH_BYTES: Final = 6
 
 
 def sampled(exprs: ExprBinder, item: ast.SampledTable, scan: Logical) -> Logical:
-    """Some of the rows of the item's table."""
+    """Filter a scan by its TABLESAMPLE clause."""
     method, table = item.method, item.table
     if not isinstance(scan, Scan) or scan.table.name != table.name.name:
         message = "TABLESAMPLE clause can only be applied to tables and materialized views"

@@ -1,4 +1,4 @@
-"""Names in scope while binding, and what all binders of one statement share."""
+"""Name scopes, and the context that all binders of one statement share."""
 
 from __future__ import annotations
 
@@ -35,30 +35,30 @@ class ScopeColumn(msgspec.Struct):
     listed: bool = True
     """Whether it is one of `table.*`."""
     source: tuple[Demand, int] | None = None
-    """Its relation, and its position there."""
+    """The demand on its relation, and its position in that relation."""
     origin: Node | None = None
     range: int | str | None = None
     """While a definition is resolved: the stored reference to the column, and the FROM item that has it."""
 
     def read(self) -> Expr:
-        """Its value, for which the statement needs a right."""
+        """Return the column's value, and record that the statement needs SELECT on it."""
         if self.source is not None:
             self.source[0].add(SELECT, self.source[1:])
         return self.col
 
 
 class Cte(msgspec.Struct):
-    """A common table that can be named."""
+    """A CTE that is in scope."""
 
     table: ast.CommonTable
     level: int
-    """What it may see lies below."""
+    """It may reference the CTEs in `BindContext.ctes[:level]`."""
     scope: Scope
-    """Of the query that it belongs to: what lies around that, it may read."""
+    """The scope of the query that defines it. It may read the columns of the scopes that enclose that one."""
 
 
 class Change(msgspec.Struct):
-    """A common table that changes data: it runs once, and its rows are kept by number."""
+    """A data-modifying CTE. It runs once, and its rows are stored under its number."""
 
     table: ast.CommonTable
     number: int
@@ -66,7 +66,7 @@ class Change(msgspec.Struct):
 
 
 class BindContext:
-    """Shared by all binders of one statement: the catalogue, parameters and counters."""
+    """The state that all binders of one statement share: the catalog, parameters and counters."""
 
     reads_catalog = False
     """Whether the statement scans a system relation or calls a function that reads the catalog."""
@@ -89,37 +89,37 @@ class BindContext:
         self.context = context
         """The EvalContext for reading literals whose text depends on the session (time zone, names)."""
         self.resolver: Resolver | None = None
-        """It is set while a definition is bound in order to be stored, and is told what each name means."""
+        """Records what each name resolves to. It is set only while a definition is bound in order to be stored."""
         self.absent_params = 0
-        """`$1` to this one are not given (the simple protocol has no parameters; lifted literals come after)."""
+        """Parameters `$1` up to this number are absent: the simple protocol has none. Lifted literals follow them."""
         self.all_typed = False
         """Whether a parameter whose type nothing determines is an error (42P18)."""
         self.outer_count = self._columns = 0
         self.ctes: list[dict[str, Cte]] = []
         self.unnamed: dict[int, tuple[Cte, list[dict[str, Cte]]]] = {}
-        """Common tables that nothing named so far, with what each may see."""
+        """The CTEs that nothing has referenced so far, each with the CTEs that it may see."""
         self.relations: dict[int, None] = {}
-        """What of the catalogue is read, by id."""
+        """The ids of the relations and functions that the statement references."""
         self.variables: Any = None
-        """In a function: what names mean beside columns (`variables.Variables`)."""
+        """The variables of the enclosing routine, if there is one (`variables.Variables`)."""
         self.calls = False
-        """Whether an expression waits in its midst: for a user's function, or a subquery (`sql.bridge`)."""
+        """Whether an expression may suspend midway, for a user-defined function or a subquery (`sql.bridge`)."""
         self.may_fail: set[int] = set()
         """Columns of subqueries whose errors are raised only where they are read (`subqueries.where_reached`)."""
         self.has_effects = self.may_write = False
-        """Whether it calls a volatile built-in function such as nextval(), and whether a user's volatile one."""
+        """Whether it calls a volatile built-in such as nextval(), and whether it calls a volatile user function."""
         self.is_top = True
         """Whether the WITH that is bound next is the statement's own."""
         self.changes: list[Change] = []
-        """The data changes of its WITH that were planned."""
+        """The data-modifying CTEs that have been planned."""
         self.plan_change: Any = None
-        """The planner, for those."""
+        """The function that plans a data-modifying CTE."""
         self.being_bound: list[ast.CommonTable] = []
         self.recursions: list[Any] = []
-        """Common tables that read themselves, while their second query is bound (`recursion.Recursion`)."""
+        """The CTEs whose recursive term is being bound (`recursion.Recursion`)."""
         self.recursions_done = 0
         self.shared: list[tuple[ast.CommonTable, Logical, list[str]]] = []
-        """Volatile common tables that were bound; their place is their number."""
+        """The volatile CTEs that have been bound. The index of each is its number."""
         self.inlined_ctes: list[range] = []  # the column ids of each inlined reference to a CTE
         self.origins: dict[int, tuple[int, int]] = {}
         """Column id -> (table id, column number from 1), for result descriptions."""
@@ -133,7 +133,7 @@ class BindContext:
         return made
 
     def new_col(self, type_: SqlType, name: str, nullable: bool = True) -> Col:
-        """A column id nobody uses yet."""
+        """Create a column with a new id."""
         self._columns += 1
         return Col(type_, self._columns, name, nullable)
 
@@ -151,12 +151,12 @@ class BindContext:
         return self.info.schemas_to_search(self.catalog, parts[-2] if len(parts) > 1 else None, position)
 
     def new_outer(self) -> int:
-        """A parameter for a column of an enclosing query."""
+        """Allocate a parameter for a column of an enclosing query."""
         self.outer_count += 1
         return OUTER_PARAM + self.outer_count - 1
 
     def param(self, index: int, position: int = 0) -> Param:
-        """The client's parameter `$index` (from 1); 42P02 where the client gives none."""
+        """Bind the client's parameter `$index` (from 1). Raise 42P02 if the client supplies none."""
         if (
             index < 1
             or index <= self.absent_params
@@ -168,7 +168,7 @@ class BindContext:
         return Param(self.param_types[index - 1] or UNKNOWN, index - 1)
 
     def define(self, tables: tuple[ast.CommonTable, ...], scope: Scope) -> None:
-        """The common tables of the WITH of a query with this scope."""
+        """Bring the CTEs of a query's WITH clause into scope."""
         names: set[str] = set()
         for table in tables:
             if isinstance(cast(ast.Statement, table.query), ast.Merge):
@@ -195,7 +195,7 @@ class BindContext:
         self.is_top = False
 
     def find_cte(self, name: str) -> Cte | None:
-        """The innermost common table of that name."""
+        """Return the innermost CTE with this name."""
         yield_point(len(self.ctes) // 64)
         for frame in reversed(self.ctes):
             if name in frame:
@@ -221,7 +221,7 @@ class BindContext:
             )
         path = self.schemas_of(name.parts, name.pos)
         filled = self.catalog.descriptors.get(self.demands.filled)
-        if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # its query means another table
+        if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # the query means another table
             path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
         for schema in path if name.schema is not None else ("pg_catalog", *path):
             if (virtual := self.virtual.find(schema, name.name)) is not None:
@@ -232,7 +232,7 @@ class BindContext:
         raise sql_error("42P01", f'relation "{name}" does not exist', position=name.pos)
 
     def find_table(self, name: ast.Name) -> TableDesc:
-        """A stored table; 42501 for one of the system's."""
+        """Find a stored table that DML can modify. Raise 42501 for a system table."""
         found = self.find_relation(name)
         if isinstance(found, VirtualTable):
             raise sql_error(
@@ -247,13 +247,12 @@ class BindContext:
         return found
 
     def has_schema(self, name: str) -> bool:
-        """Whether there is one of that name."""
         system = name in ("pg_catalog", "information_schema", "pg_temp")
         return system or self.catalog.schema(name, self.info.database_id) is not None
 
 
 def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
-    """The schema in which an object of that name is created; 42501 without the right to."""
+    """Return the id of the schema in which a new object is created. Raise 42501 without CREATE on it."""
     path = [schema for schema in info.path_to_keep(statement_catalog) if schema != info.temporary]
     if name.schema is None and not path and set(info.search_path) - {info.temporary}:
         raise sql_error("3F000", "no schema has been selected to create in", position=name.pos)
@@ -278,41 +277,41 @@ class Scope:
     def __init__(self, parent: Scope | None = None, host: Any = None) -> None:
         self.parent = parent
         self.host = host
-        """Of a subquery in an expression: the binder of that."""
+        """For a subquery in an expression, the binder of that expression."""
         self.forbidden = False
-        """Its names are seen and may not be used: the left side of a RIGHT or FULL JOIN, from the right one."""
+        """Whether the names are visible but unusable, as a RIGHT or FULL JOIN's left side is from its right side."""
         self.schemas: dict[str, str] = {}
-        """By table of FROM: the schema that may qualify it, "" for one with an alias."""
+        """The schema that may qualify each table of FROM, or "" for a table with an alias."""
         self.columns: list[ScopeColumn] = []
         self.tables: list[str] = []
         self.plans: dict[str, Logical] = {}
-        """By table of FROM: its rows."""
+        """The plan of each table of FROM."""
         self.marks: dict[str, Col] = {}
-        """By table: a column of it that is never NULL, and has no name."""
+        """For each table, a column that is NULL only when an outer join null-extends the table."""
         self.outer: dict[int, tuple[Col, int]] = {}
         """Columns of the parent that this query reads: column id -> (column, parameter)."""
 
     def beside(self) -> Scope:
-        """Another scope of the same query: what it reads of the parent, the query reads."""
+        """Return a new scope at the same query level. It shares the record of outer references."""
         made = Scope(self.parent, self.host)
         made.outer = self.outer
         return made
 
     def outwards(self) -> Iterator[Scope]:
-        """Itself and the enclosing ones."""
+        """Yield this scope and then the enclosing ones."""
         scope: Scope | None = self
         while scope is not None:
             yield scope
             scope = scope.parent
 
     def handed_down(self, st: BindContext, column: Col) -> Param:
-        """A column of the parent as this query reads it."""
+        """Return the parameter through which this query reads an outer column."""
         if column.id not in self.outer:
             self.outer[column.id] = column, st.new_outer()
         return Param(column.type, self.outer[column.id][1])
 
     def add_table(self, alias: str, names: list[str], cols: Sequence[Expr], *, position: int = 0) -> None:
-        """A FROM item under one alias."""
+        """Add the columns of a FROM item under one alias."""
         if alias and alias in self.tables:
             raise sql_error("42712", f'table name "{alias}" specified more than once')
         self.tables.append(alias)
@@ -320,7 +319,7 @@ class Scope:
             self.columns.append(ScopeColumn(name, alias, col))
 
     def read_from(self, demand: Demand) -> None:
-        """The columns that were added last are those of a relation."""
+        """Link the columns that were added last to their relation, so that reading them requires SELECT."""
         shown = [column for column in getattr(demand.relation, "columns", ()) if not column.hidden]
         for named, column in zip(reversed(self.columns), reversed(shown), strict=False):
             named.source = demand, column.position
@@ -359,7 +358,7 @@ class Scope:
         return table
 
     def lookup(self, parts: tuple[str, ...]) -> list[ScopeColumn]:
-        """The columns of this scope that the name means."""
+        """Return the columns of this scope that match a name."""
         if len(parts) == 1:
             return [c for c in self.columns if c.name == parts[0] and c.unqualified]
         table, name = self.table_key(parts[:-1]), parts[-1]
@@ -372,5 +371,4 @@ class Scope:
         return [column for column in self.columns if column.table == table and column.listed]
 
     def has_table(self, alias: str) -> bool:
-        """Whether a FROM item has that alias."""
         return alias in self.tables

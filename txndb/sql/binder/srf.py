@@ -1,8 +1,8 @@
 """Set-returning functions in target lists, GROUP BY and ORDER BY.
 
-`SELECT a, unnest(b) FROM t` gives one row for each of the function's rows, none if it has none. Several advance
-together, the shorter padded with NULL; one that is an argument of another goes before it. They run after grouping and
-window functions, those of GROUP BY before it.
+`SELECT a, unnest(b) FROM t` yields one row for each row of the function, and none if it has none. Several functions
+advance in lockstep, and the shorter results are padded with NULL. A nested call runs before the call that contains it.
+They run after grouping and window functions, except that those in GROUP BY run before grouping.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ Results = Sequence[tuple[SqlType, str]]
 
 
 def call_of(maker: str, args: tuple[Expr, ...], results: Results, position: int) -> SetCall:
-    """A call as a value: that of its only column, or a row of all."""
+    """Build a set-returning call. Its value is its only column, or a row of all its columns."""
     type_ = results[0][0] if len(results) == 1 else row_type(results)
     return SetCall(type_, maker, args, tuple(results), position)
 
 
 def contains_set(expr: Expr) -> bool:
-    """Whether a set-returning function is inside."""
+    """Whether an expression contains a set-returning function."""
     return any(isinstance(node, SetCall) for node in walk(expr))
 
 
 def add_sets(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
-    """Operators for the set-returning functions in `exprs`, and `exprs` over their columns."""
+    """Add operators for the set-returning functions in `exprs`. Return the plan and the rewritten `exprs`."""
     while any(map(contains_set, exprs)):
         calls = _innermost(exprs)
         plan, made = _advanced(st, plan, calls)
@@ -53,7 +53,7 @@ def add_sets(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical
 
         rebuilt = {
             id(expr): transform(expr, replace) for expr in exprs
-        }  # an output that is sorted by stays one
+        }  # an output that is also a sort key stays shared
         exprs = [rebuilt[id(expr)] for expr in exprs]
     return plan, exprs
 
@@ -81,7 +81,7 @@ def _refuse(where: str, expr: Expr) -> None:
 
 
 def _advanced(st: BindContext, plan: Logical, calls: list[SetCall]) -> tuple[Logical, list[Expr]]:
-    """`plan` with the rows of these functions beside each of its rows, and what each call is there."""
+    """Join each row of `plan` with the rows of these calls. Also return the value of each call."""
     args = tuple(arg for call in calls for arg in call.args)
     columns = [[st.new_col(type_, name) for type_, name in call.results] for call in calls]
     lockstep = tuple((call.maker, len(call.args), len(call.results)) for call in calls)
@@ -95,7 +95,7 @@ def _advanced(st: BindContext, plan: Logical, calls: list[SetCall]) -> tuple[Log
 
 
 def beside(st: BindContext, plan: Logical, scan: FunctionScan) -> Logical:
-    """The rows of functions beside each row of `plan`, whose columns their arguments may use."""
+    """Join each row of `plan` with the rows of a function scan, whose arguments may read its columns."""
     outer: dict[int, tuple[Col, int]] = {}
 
     def handed_down(node: Expr) -> Expr | None:

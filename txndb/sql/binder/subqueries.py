@@ -1,5 +1,8 @@
-"""Subqueries where a column of an `Apply` below the expression does not do: in branches that may not be taken, in
-values that are needed before any row, and with aggregates that belong to the query around them."""
+"""Places subqueries in the plan, including those in conditional branches, init plans and outer aggregates.
+
+FROM t WHERE EXISTS (SELECT FROM u WHERE u.a = t.a)
+=> Filter(Apply(Scan(t), Project(Filter(Scan(u), u.a = $1)), "exists" as e, outer t.a as $1), e)
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ Subquery = tuple[Col | None, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
 
 
 class Binder(Protocol):
-    """What this needs of a binder of expressions."""
+    """The part of the expression binder that subqueries need."""
 
     st: BindContext
     scope: Scope
@@ -31,11 +34,11 @@ class Binder(Protocol):
         """Bind one expression."""
 
     def take_applies(self, plan: Logical) -> Logical:
-        """Put the subqueries met so far over `plan`."""
+        """Put an `Apply` over `plan` for each subquery bound so far."""
 
 
 def columns_read(exprs: Binder, expr: Expr) -> list[Col]:
-    """The columns of the own query that an expression reads, through its subqueries too."""
+    """Return the current query's columns that an expression reads, directly or through its subqueries."""
     reads = {made: [column for column, _ in outer] for made, _, _, outer in exprs.applies}
     return [read for column in columns_of(expr).values() for read in reads.get(column, [column])]
 
@@ -77,10 +80,10 @@ def _groups(applies: Sequence[Subquery]) -> list[list[Subquery]]:
 
 
 def where_reached(exprs: Binder, expr: Expr, first: int) -> Expr:
-    """The expression, whose subqueries (`applies` from `first` on) have no effect where their value is not asked for.
-
-    They keep their plans, which answer for many rows at once: an error is their value, and is raised where that is
-    read. Volatile ones run in place."""
+    """Rewrite an expression so that the subqueries `applies[first:]` have no effect unless their value is read.
+    They keep their plans, which serve many rows at once. An error becomes the subquery's value and is raised where that
+    value is read. Volatile subqueries are inlined.
+    """
     if any(is_volatile_plan(plan) for _, plan, _, _ in exprs.applies[first:]):
         return inlined(exprs.st, exprs.applies, expr, first)
     made = {column.id for column, *_ in exprs.applies[first:] if column is not None} - exprs.st.may_fail
@@ -93,7 +96,7 @@ def where_reached(exprs: Binder, expr: Expr, first: int) -> Expr:
 
 
 def reached(column: Col) -> Expr:
-    """The value of a subquery that may be an error."""
+    """Read the value of a subquery, raising it if it is a deferred error."""
     return Call(column.type, "reached", (column,), _raise_if_failed)
 
 
@@ -103,17 +106,17 @@ def _raise_if_failed(value: Any) -> Any:
     return value
 
 
-# --- before any row
+# --- init plans
 
 
 class InitPlans:
-    """Values that are computed once, before a plan that has them as parameters runs."""
+    """Values that are computed once, before the plan that reads them as parameters runs."""
 
     def __init__(self) -> None:
         self._values: list[tuple[Col, Logical, int]] = []
 
     def value(self, exprs: Binder, expr: Expr) -> Param:
-        """What stands for the expression, which reads no column but those of the binder's subqueries."""
+        """Return a parameter for an expression that reads no columns except those of the binder's subqueries."""
         st = exprs.st
         plan = Project((st.new_col(expr.type, "value"),), exprs.take_applies(ValuesRows((), ((),))), (expr,))
         param = Param(expr.type, st.new_outer())
@@ -121,7 +124,7 @@ class InitPlans:
         return param
 
     def around(self, plan: Logical) -> Logical:
-        """The plan, with a further column for each value."""
+        """Put the init plans over `plan`. Each adds a column."""
         for column, subplan, param in self._values:
             plan = Apply((*plan.columns, column), plan, subplan, "scalar", (), param, first=True)
         return plan
@@ -131,8 +134,8 @@ class InitPlans:
 
 
 def outer_aggregate(scope: Scope, node: ast.FunctionCall, new_binder: Callable[[], Binder]) -> Param | None:
-    """An aggregate belongs to the innermost query whose columns it reads. If that is an enclosing one, it is computed
-    there, and is a parameter here."""
+    """Bind an aggregate that belongs to an enclosing query, and return it as a parameter, or else return None. An
+    aggregate belongs to the innermost query whose columns it reads."""
     if scope.parent is None or (node.star and node.filter is None):
         return None
     probe = new_binder()
@@ -151,8 +154,8 @@ def outer_aggregate(scope: Scope, node: ast.FunctionCall, new_binder: Callable[[
 
 
 def _innermost_read(probe: Binder, parts: list[ast.Expr]) -> Scope | None:
-    """The scope whose parent has the innermost of the columns; None if that is the own one, or there are none. The
-    scopes are left as they were."""
+    """Return the scope whose parent owns the innermost column that `parts` read. Return None if they read a column of
+    the current query, or no column. The scopes are left unchanged."""
     scopes = list(probe.scope.outwards())
     saved = [dict(scope.outer) for scope in scopes]
     for scope in scopes:
@@ -162,7 +165,7 @@ def _innermost_read(probe: Binder, parts: list[ast.Expr]) -> Scope | None:
             return None
         return next((scope for scope in scopes if scope.outer), None)
     except SqlError:
-        return None  # binding the aggregate says it in its own words
+        return None  # binding the aggregate reports the error
     finally:
         for scope, outer in zip(scopes, saved, strict=True):
             scope.outer.clear()

@@ -1,8 +1,8 @@
-"""`base[i]`, `base[l:u]` and assignment to them, of arrays and JSONB.
+"""Binds `base[i]` and `base[l:u]` on arrays and JSONB, and assignments to them.
 
-Several pairs of brackets are one access: `a[1][2]` is an element of an array of two dimensions, `a[1]` of the same
-array is NULL, and beside a slice every single subscript `n` means `1:n`. Parentheses end an access: `(a[2:3])[1]` is
-an element of the slice.
+Consecutive brackets form one access: `a[1][2]` is an element of a two-dimensional array, and `a[1]` of that array is
+NULL. Next to a slice, a single subscript `n` means `1:n`. Parentheses end an access: `(a[2:3])[1]` is an element of the
+slice.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ JSONB = type_by_oid(3802)
 
 
 class ExprBinder(Protocol):
-    """What this needs of the binder of expressions."""
+    """The part of the expression binder that subscripts need."""
 
     st: BindContext
 
@@ -42,7 +42,7 @@ Place = ast.Subscript | ast.Slice
 
 
 def _places(node: ast.Expr) -> tuple[ast.Expr, list[Place]]:
-    """What is accessed, and the pairs of brackets from left to right."""
+    """Return the subscripted expression, and its subscripts from left to right."""
     found: list[Place] = []
     while isinstance(node, ast.Subscript | ast.Slice) and not (found and node.enclosed):
         found.append(node)
@@ -61,7 +61,7 @@ def _index(binder: ExprBinder, node: ast.Expr) -> Expr:
 
 
 def _sliced(binder: ExprBinder, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
-    """Which bounds of a slice are written, and these."""
+    """Return which bounds of a slice are given, and their bound expressions."""
     pattern, given = [], []
     for place in places:
         if isinstance(place, ast.Subscript):
@@ -74,7 +74,7 @@ def _sliced(binder: ExprBinder, places: list[Place]) -> tuple[arrays.Pattern, li
 
 
 def _keys(binder: ExprBinder, places: list[Place]) -> list[Expr]:
-    """The steps into a JSONB value, as texts."""
+    """Bind the subscripts of a JSONB value as a path of text keys."""
     keys = []
     for place in places:
         if isinstance(place, ast.Slice):
@@ -98,7 +98,7 @@ def _call(
 
 
 def bind_access(binder: ExprBinder, node: Place, base: Expr | None = None) -> Expr:
-    """The value of an element, a slice or a part of JSONB."""
+    """Bind a read of an array element, a slice or a part of a JSONB value."""
     inner, places = _places(node)
     base = base or binder.bind(inner)
     if base.type.oid == JSONB.oid:
@@ -118,7 +118,7 @@ def bind_access(binder: ExprBinder, node: Place, base: Expr | None = None) -> Ex
 
 
 def _byte_of_name(name: str, at: int) -> str | None:
-    """A name is an array of bytes from 0, filled up with zeros: pg_dump tells array types by the first."""
+    """Subscript a name as a zero-based, zero-padded byte array. pg_dump detects array types by the first byte."""
     return name.encode()[at : at + 1].decode("latin-1") if 0 <= at < NAME.length else None
 
 
@@ -133,7 +133,7 @@ def _no_subscripts(type_: SqlType, position: int) -> Exception:
 def bind_assignment(
     binder: ExprBinder, target: ast.Expr, column: SqlType, old: Expr, value: Callable[[SqlType], Expr]
 ) -> Expr:
-    """The column's new value where a part of it is assigned; `value` gives what is assigned as a type."""
+    """Return a column's new value after a subscripted assignment. `value(type)` coerces the assigned value."""
     _, places = _places(target)
     if column.oid == JSONB.oid:
         args = [old, value(JSONB), *_keys(binder, places)]
@@ -152,14 +152,14 @@ def bind_assignment(
 
 
 def root_of(target: ast.Expr) -> ast.Expr:
-    """What elements and fields are taken of."""
+    """Return the expression at the root of a chain of subscripts and field selections."""
     while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):
         target = target.base
     return target
 
 
 def with_part(binder: ExprBinder, target: ast.Expr, old: Expr, value: Callable[[SqlType], Expr]) -> Expr:
-    """What `old` is after an assignment to `target`: elements and fields of it, at any depth."""
+    """Return the value of `old` after an assignment to `target`, an element or field of it at any depth."""
     steps: list[Place | ast.FieldSelect] = []
     while isinstance(target, ast.Subscript | ast.Slice | ast.FieldSelect):
         steps.insert(0, target)

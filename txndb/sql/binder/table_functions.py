@@ -1,4 +1,4 @@
-"""Functions in FROM: one or several side by side, built in or a user's, of sets or of single values."""
+"""Binds functions in FROM: one or several in lockstep, built-in or user-defined, set-returning or scalar."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from txndb.sql.types.nested.records import Record, field_types
 
 
 class _Rows(NamedTuple):
-    """One function's, as `FunctionScan` takes them."""
+    """The rows of one function, in the form that `FunctionScan` takes."""
 
     maker: str
     args: tuple[Expr, ...]
@@ -44,7 +44,7 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
     )
     parts = [part for call in (first, *item.beside) for part in _bind(exprs, item, call, defined)]
     results = [result for part in parts for result in part.results]
-    if len(results) == 1 and results[0][1] == _name(first):  # others have a name for what they return
+    if len(results) == 1 and results[0][1] == _name(first):  # other functions name their own result
         results = [(results[0][0], alias)]
     columns = tuple(st.new_col(*result) for result in results)
     if item.ordinality:
@@ -56,7 +56,7 @@ def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, l
         columns, parts[0].maker, tuple(a for part in parts for a in part.args), item.ordinality, lockstep
     )
     plan: Logical = scan
-    if exprs.applies:  # subqueries among the arguments run before
+    if exprs.applies:  # subqueries in the arguments run first
         plan = Project(columns, beside(st, exprs.take_applies(ValuesRows((), ((),))), scan), columns)
     if defined is not None and _name(first) not in ROW_FUNCTIONS:
         if len(results) > 1 or results[0][0].oid != RECORD.oid:

@@ -1,8 +1,8 @@
-"""What INSERT, UPDATE and DELETE name: a table, or a view through which one is changed.
+"""The target of INSERT, UPDATE and DELETE: a table, or a view through which a table is modified.
 
-A view can be written through if it has one relation in FROM and neither groups, nor limits, nor combines rows. Those of
-its columns that are plain columns of that relation can be assigned. The way down ends at a table, or at a view with an
-INSTEAD OF trigger for the event, which then stands for a table that stores nothing.
+A view is automatically updatable if it has one relation in FROM and does not group, limit or combine rows. Its columns
+that are plain columns of that relation can be assigned. Resolution ends at a table, or at a view with an INSTEAD OF
+trigger for the event, which is then treated as a table that stores nothing.
 """
 
 from __future__ import annotations
@@ -41,23 +41,23 @@ class Seen(NamedTuple):
 
     columns: list[tuple[str, Expr]]
     conditions: list[tuple[int, Expr]]
-    """Of the views that have one, by their places, the innermost first."""
+    """The WHERE condition of each view that has one, with the view's index, innermost first."""
 
 
 _VERBS: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
 
 
 class ChangeTarget:
-    """One statement's."""
+    """The target of one DML statement, resolved through any updatable views."""
 
     def __init__(self, queries: QueryBinder, name: ast.Name, event: str) -> None:
         self._queries, self._event = queries, event
         st = self._st = queries.st
         self.name, self._named = name.name, name
         self.views: list[ViewDesc] = []
-        """The outermost first."""
+        """The views between the statement and the table, outermost first."""
         self._demands: list[Demand] = []
-        """On each of the views, and on what is below them."""
+        """The required privileges on each of the views, and last on the relation below them."""
         found = self._find(name)
         while isinstance(found, ViewDesc) and not has_instead(found, event):
             self.views.append(found)
@@ -78,11 +78,11 @@ class ChangeTarget:
         if is_family(self.table, only=self._only):
             self.table = expand_inheritance(self.table)
         self.defaults: dict[int, Definition] = {}
-        """Those that views give to the table's columns, by position."""
+        """The defaults that the views define for the table's columns, by position."""
         self.columns: dict[str, ColumnDesc | None] = {c.name: c for c in self.table.columns if not c.hidden}
-        """The table's column for each name; None for what a view computes."""
+        """The table column for each target column name, or None for a column that a view computes."""
         self._stored_at = [[(c.position, c.position) for c in self.table.columns if not c.hidden]]
-        """For each of the demands: its relation's columns with those of the table that they are."""
+        """For each demand, the pairs of a column position in its relation and the position in the table."""
         for depth in reversed(range(len(self.views))):
             self._map_columns(depth)
 
@@ -93,13 +93,13 @@ class ChangeTarget:
         return found
 
     def needs(self, right: str, positions: Iterable[int]) -> None:
-        """A right on these columns of the table, and on what they are in each view."""
+        """Require a privilege on these columns of the table, and on the matching columns of each view."""
         wanted = set(positions)
         for demand, places in zip(self._demands, self._stored_at, strict=True):
             demand.add(right, [own for own, stored in places if stored in wanted])
 
     def demand(self, rights: Iterable[str]) -> Demand:
-        """All is bound, and the statement does what these rights allow: what that asks of the table."""
+        """Require these privileges once the whole statement is bound, and return the demand on the table."""
         for right in rights:
             self.needs(right, ())
         for view, above, below in zip(self.views, self._demands, self._demands[1:], strict=False):
@@ -107,7 +107,7 @@ class ChangeTarget:
                 SELECT not in above.columns
                 and cast(ast.Select, query_of_view(self._st, view).body).where is None
             ):
-                below.columns.pop(SELECT, None)  # nobody reads what the view shows
+                below.columns.pop(SELECT, None)  # the statement reads no column of the view
         return self._demands[-1]
 
     def _refused(self, view: ViewDesc) -> SqlError:
@@ -138,7 +138,7 @@ class ChangeTarget:
                 self.defaults[column.position] = own.default
 
     def column(self, name: str, position: int = 0) -> ColumnDesc:
-        """The stored column that is assigned under a name."""
+        """Return the stored column that an assignment to this name writes."""
         if name not in self.columns:
             raise sql_error(
                 "42703", f'column "{name}" of relation "{self.name}" does not exist', position=position
@@ -151,7 +151,7 @@ class ChangeTarget:
         return found
 
     def seen(self, cols: Sequence[Col], depth: int = 0) -> Seen:
-        """A row of the table, through the views down from that one."""
+        """Return a row of the table as it looks through the views from `depth` down."""
         pairs = zip(self.table.columns, cols, strict=True)
         columns: list[tuple[str, Expr]] = [(column.name, col) for column, col in pairs if not column.hidden]
         conditions = []
@@ -173,7 +173,7 @@ class ChangeTarget:
         return Seen(columns, conditions)
 
     def scope(self, cols: Sequence[Col], alias: str) -> Scope:
-        """The names that the statement has for a row."""
+        """Return the scope in which the statement sees a row of the target."""
         scope = _scope(ast.Alias(alias), self.seen(cols).columns)
         scope.read_from(self._demands[0])
         if not self.views and self.instead is None and alias != "excluded":
@@ -185,7 +185,7 @@ class ChangeTarget:
         return scope
 
     def rows(self, alias: str, lock: Lock = Lock.EXCLUSIVE) -> Logical:
-        """Those that UPDATE and DELETE choose from, with a column for each of the table's."""
+        """Plan the candidate rows of UPDATE and DELETE, with a column for each column of the table."""
         plan: Logical = replace(named_scan(self._st, self.stored, alias, only=self._only), lock=lock)
         if self.instead is not None:
             below = bind_view(self._queries, self.instead)
@@ -199,7 +199,7 @@ class ChangeTarget:
         return plan
 
     def checked(self, cols: Sequence[Col]) -> tuple[tuple[str, Expr], ...]:
-        """The conditions that a row which is written must meet, with the names of their views."""
+        """Return the CHECK OPTION conditions that a written row must meet, with the names of their views."""
         options = [dict(view.options).get("check_option") for view in self.views]
         found = [
             (self.views[at].name, test)
@@ -221,12 +221,12 @@ def _scope(alias: ast.Alias, columns: list[tuple[str, Expr]]) -> Scope:
 
 
 def has_instead(view: ViewDesc, event: str) -> bool:
-    """Whether a trigger does that in the view's place."""
+    """Whether the view has an INSTEAD OF trigger for the event."""
     return any(trigger.timing == "INSTEAD" and event in trigger.events for trigger in view.triggers)
 
 
 def view_as_table(view: ViewDesc) -> TableDesc:
-    """What stands for a view with INSTEAD OF triggers."""
+    """Return a synthetic table descriptor for a view with INSTEAD OF triggers."""
     key = ColumnDesc(len(view.columns), "", INT4.oid, hidden=True, generated=ALWAYS_NULL)
     primary = IndexDesc(view.id, view.name, (key.position,), (False,))
     columns = (*view.columns, key)
@@ -244,7 +244,7 @@ def view_as_table(view: ViewDesc) -> TableDesc:
 
 
 def simple_source(st: BindContext, query: ast.Query) -> ast.TableRef | None:
-    """The relation whose rows a query shows one for one, if there is one."""
+    """Return the relation whose rows a query maps one to one, if there is one."""
     select = query.body
     if not isinstance(select, ast.Select) or query.with_ or query.limit or query.offset:
         return None

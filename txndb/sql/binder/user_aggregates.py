@@ -1,6 +1,6 @@
-"""Users' aggregates: the arguments of a group or frame are gathered, and an expression folds them afterwards.
+"""User-defined aggregates: the arguments of a group or frame are gathered, and an expression then folds them.
 
-So their functions run where any user's function may, and no operator knows of them.
+Their functions therefore run like any other user-defined function, and no operator needs to know about them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Applier = Callable[[tuple[str, ...], Sequence[Expr]], Expr]
 
 
 class UserAggregate:
-    """An aggregate for arguments of certain types. In its calls, column 0 is the state, -1 the first argument."""
+    """An aggregate bound to argument types. In its calls, column 0 is the state and -1 is the first argument."""
 
     def __init__(
         self, catalog: Catalog, desc: AggregateDesc, state: SqlType, given: Sequence[SqlType], apply: Applier
@@ -60,12 +60,12 @@ def callee_name(catalog: Catalog, callee: Callee) -> tuple[str, ...]:
 
 
 def called_id(call: Expr) -> int:
-    """The user's function that it calls; 0 for none."""
+    """Return the id of the user-defined function that an expression calls, or 0."""
     return call.fn.function_id if isinstance(call, Call) and isinstance(call.fn, RoutineCall) else 0
 
 
 def plain_call(call: Expr) -> Call:
-    """0A000 for what `_value` cannot compute."""
+    """Return the call, or raise 0A000 if `_value` cannot evaluate it."""
     if not isinstance(call, Call) or not all(isinstance(node, Call | Col | Const) for node in walk(call)):
         raise FeatureNotSupportedError(
             "functions of aggregates cannot take domains or VARIADIC, or return sets"
@@ -83,7 +83,7 @@ def _value(expr: Any, row: Sequence[Any], ctx: Any) -> Any:
 
 
 def as_aggregate(binder: CallBinder, node: ast.FunctionCall, call: Expr, apply: Applier) -> Expr:
-    """What a call that was bound as one of a function means, which may be an aggregate."""
+    """Turn a bound function call into an aggregate if the function is one. Otherwise return it unchanged."""
     function = binder.st.catalog.by_id(called_id(call))
     if not isinstance(call, Call) or not isinstance(function, FunctionDesc) or function.aggregate is None:
         return call

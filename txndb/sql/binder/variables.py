@@ -1,4 +1,4 @@
-"""The variables of a function in its statements: each is a parameter, numbered by its slot."""
+"""The variables of a routine, as its statements see them. Each is a parameter, numbered by its slot."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ from txndb.sql.plan.expr import Expr, Param
 from txndb.sql.types.core import RECORD
 
 Slots = Mapping[tuple[str, ...], int]
-"""By each name of a variable: its own, and that behind its block's label or its function's name."""
+"""The slot for each name of a variable: unqualified, and qualified by its block's label or routine's name."""
 TRANSITION: Final = " transition"
 """The label, which no statement can spell without quotes, of the arrays that hold a trigger's transition tables."""
 
 
 class Variables(msgspec.Struct, frozen=True):
-    """What one statement sees."""
+    """The variables that one statement sees."""
 
     slots: Slots
     numbered: int
-    """How many are also called $1, $2 …"""
+    """The number of variables that can also be referenced as $1, $2 …"""
     conflict: str = "use_column"
-    """What a name means that a column has too; or "use_variable", or "error"."""
+    """How a name that matches both a variable and a column resolves: "use_column", "use_variable" or "error"."""
 
     def resolve(self, st: BindContext, node: ast.ColumnRef, column: Callable[[], Expr]) -> Expr:
-        """What a name means; `column` gives the column of that name, or raises."""
+        """Resolve a name to a variable or a column. `column` returns the column of that name, or raises."""
         found = self._find(st, node.parts)
         if found is None:
             return column()
@@ -64,7 +64,7 @@ class Variables(msgspec.Struct, frozen=True):
         return named_field(st, value, fields[0]) if fields else value
 
     def _find(self, st: BindContext, parts: tuple[str, ...]) -> tuple[Expr, tuple[str, ...]] | None:
-        """The variable that a name begins with, and the field that follows, if any."""
+        """Return the variable that a name begins with, and the field that follows, if any."""
         for count in (len(parts), len(parts) - 1):
             slot = self.slots.get(parts[:count])
             type_ = None if slot is None else st.param_types[slot]
@@ -73,7 +73,7 @@ class Variables(msgspec.Struct, frozen=True):
         return None
 
     def prepared(self, st: BindContext, tree: ast.Statement) -> ast.Statement:
-        """The statement with `variable.*` written out, and transition tables read from their arrays."""
+        """Rewrite a statement to expand `variable.*` and to read transition tables from their arrays."""
         tables = {name for node in nodes_in(tree) for name in _table_names(node)}
         common = {node.name for node in nodes_in(tree) if isinstance(node, ast.CommonTable)}
 
@@ -138,12 +138,12 @@ def _lacks(st: BindContext, row: Expr, fields: tuple[str, ...]) -> bool:
 
 
 def not_assigned(name: str) -> SqlError:
-    """The error of a record variable whose fields are asked for before it has any."""
+    """Return the error for reading a field of a record variable that has not been assigned."""
     return sql_error("55000", f'record "{name}" is not assigned yet')
 
 
 def argument_slots(function: str, arguments: Sequence[ArgumentDesc]) -> dict[tuple[str, ...], int]:
-    """The names of a function's parameters, which have the first slots."""
+    """Map the names of a routine's parameters to their slots, which come first."""
     return {
         (*label, a.name): slot for slot, a in enumerate(arguments) if a.name for label in ((), (function,))
     }

@@ -37,7 +37,7 @@ def bind_view(binder: QueryBinder, view: ViewDesc) -> Logical:
 
 @contextmanager
 def inside_definition(st: BindContext, checker: AclChecker) -> Iterator[None]:
-    """Bind a stored definition apart from the statement's common tables and variables, with a role's privileges."""
+    """Bind a stored definition with a role's privileges, isolated from the statement's CTEs and variables."""
     saved = st.ctes, st.variables, st.resolver, st.demands.authority
     st.ctes, st.variables, st.resolver, st.demands.authority = [], None, None, checker
     try:

@@ -1,7 +1,10 @@
-"""Window functions: OVER clauses to bound calls, and these to operators over the finished grouping.
+"""Binds window functions, and places their operators above the grouping.
 
-A call keeps all it needs: its arguments, what its rows are divided and ordered by, and its frame. Calls that divide and
-order alike share one operator, and its sort.
+    SELECT rank() OVER (PARTITION BY a ORDER BY b) FROM t
+    => Project(Window(Scan(t), rank() as r), r)
+
+A call holds its arguments, partition keys, order and frame. Calls with the same partitioning and order share one
+operator and its sort.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from txndb.sql.types.core import FLOAT8, INT4, INT8, NUMERIC, TIMESTAMP, UNKNOWN
 
 
 class ExprBinder(Protocol):
-    """What this needs of the binder of expressions."""
+    """The part of the expression binder that window functions need."""
 
     st: BindContext
     applies: list[Any]
@@ -34,20 +37,20 @@ class ExprBinder(Protocol):
         """Bind one expression."""
 
     def bind_known(self, node: ast.Expr) -> Expr:
-        """The same; what is still unknown becomes text."""
+        """Bind one expression. An unknown type becomes text."""
 
     def bind_condition(self, node: ast.Expr, what: str) -> Expr:
-        """Bind a boolean."""
+        """Bind a boolean expression."""
 
     def sort_keys(self, keys: Sequence[ast.SortKey]) -> tuple[tuple[Expr, bool, bool], ...]:
-        """The keys of an ORDER BY."""
+        """Bind the keys of an ORDER BY."""
 
     def operator(self, name: str, left: Expr | None, right: Expr, position: int = 0) -> Expr:
-        """An operator over bound arguments."""
+        """Resolve an operator over bound arguments."""
 
 
 Windows = dict[str, ast.WindowSpec]
-"""The windows that a SELECT names, each with all that it builds on."""
+"""The named windows of a SELECT, each merged with the window that it builds on."""
 
 INTERVAL: Final = type_by_oid(1186)
 
@@ -58,7 +61,7 @@ RANKS: Final = {
     "percent_rank": FLOAT8,
     "cume_dist": FLOAT8,
 }
-"""Without arguments, by their result."""
+"""The result type of each ranking function. They take no arguments."""
 VALUES: Final = {
     "lag": (1, 3),
     "lead": (1, 3),
@@ -66,17 +69,17 @@ VALUES: Final = {
     "last_value": (1, 1),
     "nth_value": (2, 2),
 }
-"""With a value of some other row: how many arguments they may have."""
+"""The least and greatest number of arguments of each function that returns a value from another row."""
 NTILE: Final = "ntile"
 
 
 def is_window_function(name: str) -> bool:
-    """Whether a function exists with OVER only."""
+    """Whether a function can only be called with OVER."""
     return name in RANKS or name in VALUES or name == NTILE
 
 
 def named_windows(items: Sequence[ast.NamedWindow]) -> Windows:
-    """The windows of a WINDOW clause."""
+    """Resolve the windows of a WINDOW clause."""
     windows: Windows = {}
     for item in items:
         if item.name in windows:
@@ -86,7 +89,7 @@ def named_windows(items: Sequence[ast.NamedWindow]) -> Windows:
 
 
 def _whole(windows: Windows, spec: ast.WindowSpec) -> ast.WindowSpec:
-    """A specification together with the window that it builds on."""
+    """Merge a window specification with the window that it builds on."""
     if spec.base is None:
         return spec
     base = windows.get(spec.base)
@@ -113,7 +116,7 @@ def _whole(windows: Windows, spec: ast.WindowSpec) -> ast.WindowSpec:
 
 
 def bind_call(binder: ExprBinder, node: ast.FunctionCall, windows: Windows) -> Expr:
-    """A call with OVER."""
+    """Bind a call with an OVER clause."""
     assert node.over is not None
     name = node.name[-1]
     aggregate = fns.is_aggregate(name) and not is_window_function(name)
@@ -143,7 +146,7 @@ def bind_call(binder: ExprBinder, node: ast.FunctionCall, windows: Windows) -> E
 
 
 def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> tuple[SqlType, list[Expr]]:
-    """The result's type and the arguments as they are needed."""
+    """Return a window function's result type and its coerced arguments."""
     count = len(args)
     try:
         if name in RANKS and not args:
@@ -195,7 +198,7 @@ def _kind(bound: ast.FrameBound) -> str:
 
 
 def _misplaced(start: ast.FrameBound, end: ast.FrameBound) -> str:
-    """What is wrong with a frame that ends before it begins."""
+    """Return the error message for a frame that ends before it begins, or "" for a valid one."""
     if start.kind == "UNBOUNDED" and not start.preceding:
         return "frame start cannot be UNBOUNDED FOLLOWING"
     if end.kind == "UNBOUNDED" and end.preceding:
@@ -217,7 +220,7 @@ def _offset(
     *,
     first: bool,
 ) -> tuple[Expr | None, Expr | None]:
-    """A bound's distance, and with RANGE the value that far from the current row's."""
+    """Bind a frame bound's offset and, for RANGE, the value at that distance from the current row's."""
     if bound.offset is None:
         return None, None
     known = len(binder.applies)
@@ -251,12 +254,12 @@ def _defined_limit(end: str, limit: Any, value: Any) -> Any:
 
 
 def _measured(st: BindContext, key: Expr) -> Expr | None:
-    """A sort key as a value that distances are added to without overflow; None if it has none."""
+    """Cast a sort key to a type in which adding an offset cannot overflow. Return None if there is none."""
     if key.type.oid in (INT8.oid, INT4.oid, 21):
         return coerce(st, key, NUMERIC, "i")
     if key.type.oid == 1082:
         return coerce(st, key, TIMESTAMP, "i")
-    if key.type.oid == 1083:  # a frame does not go round midnight
+    if key.type.oid == 1083:  # a frame does not wrap around midnight
         return coerce(st, key, INTERVAL, "e")
     if key.type.oid == 700:
         return coerce(st, key, FLOAT8, "i")
@@ -264,7 +267,7 @@ def _measured(st: BindContext, key: Expr) -> Expr | None:
 
 
 def add_windows(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical, list[Expr]]:
-    """Operators for the window functions in `exprs`, and `exprs` over their columns."""
+    """Add operators for the window functions in `exprs`. Return the plan and the rewritten `exprs`."""
     calls: list[WindowCall] = []
     for expr in exprs:
         for node in walk(expr):
@@ -276,7 +279,7 @@ def add_windows(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logi
     groups: dict[object, list[WindowCall]] = {}
     for call in calls:
         groups.setdefault((call.partition, call.order), []).append(call)
-    # The longest orders first: what follows may find its rows in order already.
+    # Sort by the longest keys first, so that later windows may find their rows already in order.
     for group in sorted(groups.values(), key=lambda g: -len(g[0].partition) - len(g[0].order)):
         columns = (*plan.columns, *(made[call] for call in group))
         plan = Window(columns, plan, tuple(group))
