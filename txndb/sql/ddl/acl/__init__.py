@@ -1,1 +1,1 @@
-"""Statements on rights and policies."""
+"""Statements that change privileges and row-level security policies."""

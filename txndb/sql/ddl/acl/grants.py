@@ -96,7 +96,7 @@ def _all_in(c: DdlContext, node: Grant, name: str) -> Iterator[Owned]:
 
 
 def grant_options(c: DdlContext, owner_id: int) -> Callable[[Acl, int], str]:
-    """What a role may pass on by a list."""
+    """Return a function that gives the privileges that a role may grant to others under an ACL."""
 
     def of(acl: Acl, role_id: int) -> str:
         may = c.authority.of(role_id)
@@ -106,7 +106,7 @@ def grant_options(c: DdlContext, owner_id: int) -> Callable[[Acl, int], str]:
 
 
 class _Change:
-    """What one statement does to lists of rights."""
+    """The change that one GRANT or REVOKE makes to ACLs."""
 
     def __init__(self, c: DdlContext, node: Grant) -> None:
         self._c, self._node = c, node
@@ -115,7 +115,7 @@ class _Change:
             raise sql_error("0LP01", "grant options can only be granted to roles")
 
     def of_list(self, acl: Acl, letters: str, grantor_id: int, owner_id: int, above: Acl = ()) -> Acl:
-        """`above`: of a column, its table's."""
+        """Apply the change to one ACL. For a column's ACL, `above` is the ACL of its table."""
         node, options = self._node, grant_options(self._c, owner_id)
         for grantee in self._grantees:
             if not node.gives:
@@ -132,7 +132,7 @@ class _Change:
         return acl
 
     def _grantor(self, found: Owned, acl: Acl, letters: str) -> tuple[int, str]:
-        """In whose name the current user does it, and how much of it."""
+        """Choose the role that the current user acts as. Return it with the privileges that it may grant or revoke."""
         may = self._c.authority
         if may.owns(found):
             return found.owner_id, letters
@@ -169,7 +169,7 @@ class _Change:
         return made
 
     def _of_columns(self, found: TableDesc | ViewDesc, above: Acl, whole: str) -> Owned:
-        """What is revoked on a table is revoked on its columns too."""
+        """Apply the change to the column ACLs. A privilege revoked on a table is revoked on its columns too."""
         implied = "" if self._node.gives else ordered(set(whole) & set(ALL["column"]))
         asked = {column.name: implied * bool(column.acl) for column in found.columns if not column.hidden}
         for privilege in self._node.privileges:
@@ -200,7 +200,7 @@ def _unchanged(role_id: int, schema_id: int, kind: str) -> Acl:
 
 
 def with_default(database: DatabaseDesc, made: DefaultAcl) -> DatabaseDesc:
-    """One that changes nothing is not kept: it would keep its role from being dropped."""
+    """Store a default ACL. One that changes nothing is removed, because it would block dropping its role."""
     kept = {one.id: one for one in (*database.default_acls, made)}
     if made.acl == _unchanged(made.role_id, made.schema_id, made.kind):
         del kept[made.id]

@@ -1,4 +1,4 @@
-"""REASSIGN OWNED and DROP OWNED: in the current database, and for databases themselves."""
+"""REASSIGN OWNED and DROP OWNED, for the objects of the current database and for databases themselves."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
 
 
 def _without(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
-    """Without the rights of these roles, those that they passed on, and their places in policies."""
+    """Return the object without these roles' privileges, the grants that they made, and their policy entries."""
     gone = ids - {found.owner_id}
 
     def cleared(acl: Acl) -> Acl:
@@ -67,7 +67,7 @@ def _without(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
         return acl
 
     left = with_lists(found, cleared)
-    # A role must not shake off a policy that restricts it.
+    # A role must not escape a restrictive policy on a table that it does not own.
     if isinstance(left, TableDesc):
         policies = [
             replace(one, role_ids=tuple(i for i in one.role_ids if i not in ids))

@@ -1,1 +1,1 @@
-"""Definitions of tables with parents or children."""
+"""DDL that defines partitions and inheritance children."""

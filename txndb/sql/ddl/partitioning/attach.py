@@ -1,4 +1,4 @@
-"""A table becomes a child, or ceases to be one: in CREATE TABLE, by ATTACH and DETACH PARTITION, by [NO] INHERIT."""
+"""Links a table to a parent, or unlinks it: in CREATE TABLE, ATTACH and DETACH PARTITION, and [NO] INHERIT."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def _must_be_plain(table: TableDesc) -> None:
 
 
 def named_parents(c: DdlContext, node: ast.CreateTable) -> list[TableDesc]:
-    """Those of a new table."""
+    """Resolve and check the parents that a CREATE TABLE names."""
     if node.parents and node.partition_by is not None and node.bound is None:
         raise sql_error("42P17", "cannot create partitioned table as inheritance child")
     parents = [_table(c, name) for name in node.parents]
@@ -67,7 +67,7 @@ def named_parents(c: DdlContext, node: ast.CreateTable) -> list[TableDesc]:
 async def join_parents(
     c: DdlContext, table: TableDesc, node: ast.CreateTable, parents: Sequence[TableDesc]
 ) -> None:
-    """A new table, which has their columns."""
+    """Link a new table, which already has its parents' columns, to those parents."""
     c.apply([with_handed_checks(c, table, parents)])
     for parent in parents:
         await _link(c, table_of(c.catalog, parent.id), table_of(c.catalog, table.id), node.bound)
@@ -117,7 +117,7 @@ def _unlink(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
 
 
 def without_parent(catalog: Catalog, child: TableDesc, parent_id: int) -> TableDesc:
-    """What it had from that parent alone becomes its own; but triggers go."""
+    """Unlink a child. What it inherited from that parent alone becomes local, and cloned triggers are dropped."""
     child = replace(child, parent_ids=tuple(one for one in child.parent_ids if one != parent_id))
     return replace(
         child,
@@ -143,12 +143,11 @@ def without_child(parent: TableDesc, child_id: int) -> TableDesc:
 
 
 def referring_above(c: DdlContext, table: TableDesc) -> list[tuple[TableDesc, ForeignKeyDesc]]:
-    """The foreign keys to a table, and to those of which it is a partition."""
+    """Return the foreign keys that reference a table or any partitioned table above it."""
     return [found for one in (table, *ancestors_of(c.catalog, table)) for found in referring(c, one)]
 
 
 async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDesc:
-    """ATTACH PARTITION."""
     _must_be_partitioned(table)
     child = _table(c, action.name)
     if child.parent_ids or (child.child_ids and not child.strategy):
@@ -158,9 +157,9 @@ async def attach(c: DdlContext, table: TableDesc, action: ast.Attach) -> TableDe
 
 
 async def detach(c: DdlContext, table: TableDesc, action: ast.Detach) -> TableDesc:
-    """DETACH PARTITION; 23503 if one of its rows is referred to."""
+    """Run DETACH PARTITION. Raise 23503 if a foreign key references one of the partition's rows."""
     _must_be_partitioned(table)
-    for key in table.foreign_keys:  # a test that waits would no longer look into the partition
+    for key in table.foreign_keys:  # a deferred check would no longer see the partition
         c.must_have_settled(table_of(c.catalog, key.table_id), "ALTER TABLE")
     _unlink(c, table, _table(c, action.name))
     table = table_of(c.catalog, table.id)
@@ -170,7 +169,7 @@ async def detach(c: DdlContext, table: TableDesc, action: ast.Detach) -> TableDe
 
 
 async def inherit(c: DdlContext, table: TableDesc, action: ast.Inherit) -> TableDesc:
-    """INHERIT and NO INHERIT."""
+    """Run INHERIT or NO INHERIT."""
     _must_be_plain(table)
     parent = _table(c, action.parent)
     if action.on:

@@ -1,4 +1,4 @@
-"""PARTITION BY and FOR VALUES: keys and bounds from syntax."""
+"""Builds partition keys from PARTITION BY, and partition bounds from FOR VALUES."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ KEY_PARTS_MAX: Final = 32
 
 
 def partitioned(c: DdlContext, table: TableDesc, node: PartitionBy) -> TableDesc:
-    """The new table with its key."""
+    """Return the new table with its partition strategy and key."""
     c.needs("partitioned tables", node.pos)
     if node.strategy not in ("range", "list", "hash"):
         raise sql_error("22023", f'unrecognized partitioning strategy "{node.strategy}"')
@@ -75,12 +75,12 @@ def _key_part(c: DdlContext, table: TableDesc, element: ast.IndexElement, strate
 
 
 def key_columns(table: TableDesc) -> set[str]:
-    """Those that its partition key uses."""
+    """Return the names of the columns that the table's partition key uses."""
     return {table.column_at(at).name for part in table.partition_key for at in part.expression.own_columns}
 
 
 async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues) -> PartitionBound:
-    """That of a new partition; 42P17 unless there is room for it."""
+    """Build the bound of a new partition. Raise 42P17 if it is empty or overlaps another partition."""
     if node.strategy != parent.strategy and (node.strategy or parent.strategy == "hash"):
         raise sql_error(
             "42P16",

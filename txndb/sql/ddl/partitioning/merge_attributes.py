@@ -1,4 +1,4 @@
-"""The columns and CHECKs that a table has from its parents, merged with each other and with its own."""
+"""Merges the columns and CHECKs that a table inherits from its parents with each other and with its own."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def handed_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> Colum
 
 
 def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
-    """42804 unless they are of one type."""
+    """Raise 42804 unless two columns have the same type."""
     if (one.type_oid, one.typmod, one.domain_id) != (other.type_oid, other.typmod, other.domain_id):
         raise sql_error("42804", f'column "{one.name}" has a type conflict')
 
@@ -29,7 +29,7 @@ def must_be_alike(one: ColumnDesc, other: ColumnDesc) -> None:
 def merged_columns(
     c: DdlContext, parents: Sequence[TableDesc], own: Sequence[ColumnDesc]
 ) -> list[ColumnDesc]:
-    """Those of a new table: the parents' first."""
+    """Return the merged columns of a new table, with the inherited ones first."""
     made: dict[str, ColumnDesc] = {}
     decided = {column.name for column in own if column.default is not None}
     for column in [
@@ -82,7 +82,7 @@ def _with_own(
 def must_merge(
     c: DdlContext, table: TableDesc, own: CheckDesc, parent: TableDesc, handed: CheckDesc, code: str = "42710"
 ) -> None:
-    """A table's CHECK can stand for its parent's of the same name."""
+    """Raise unless a table's CHECK can be merged with its parent's CHECK of the same name."""
     of = f'constraint "{own.name}" of relation "{table.name}"'
     if syntax_of(c.catalog, own.expression, table) != syntax_of(c.catalog, handed.expression, parent):
         raise sql_error(code, f"{of} differs from the inherited one")
@@ -95,12 +95,12 @@ def note_merged(c: DdlContext, check: CheckDesc) -> None:
 
 
 def with_check(table: TableDesc, check: CheckDesc) -> TableDesc:
-    """The table with this one in the place of its namesake."""
+    """Return the table with `check` in place of the CHECK of the same name."""
     return replace(table, checks=tuple(check if one.name == check.name else one for one in table.checks))
 
 
 def with_handed_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableDesc]) -> TableDesc:
-    """A new table, which has no rows to test."""
+    """Return a new table with its parents' CHECKs added. It has no rows to validate."""
     made = {check.name: check for check in table.checks}
     for parent, check in [(t, one) for t in parents for one in handed_checks(t).values()]:
         expression = define_check(c.statement(), table, draft_of(c.catalog, check.expression, parent).syntax)
@@ -112,7 +112,7 @@ def with_handed_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableD
 
 
 def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
-    """42804 unless a table has all that a child of that parent would have."""
+    """Raise 42804 unless a table has all the columns and CHECKs that it would inherit from the parent."""
     columns, checks = shown_columns(child), {check.name: check for check in child.checks}
     if parent.strategy and (more := columns.keys() - shown_columns(parent).keys()):
         raise sql_error(

@@ -1,1 +1,1 @@
-"""How DDL on a table reaches its partitions and children."""
+"""Propagates DDL on a table to its partitions and inheritance children."""

@@ -1,4 +1,4 @@
-"""How an action of ALTER TABLE on columns and CHECKs reaches a table's children, and what a child may not do alone."""
+"""Recurses ALTER TABLE on columns and CHECKs to child tables, and rejects changes to what a child inherits."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from txndb.sql.parse.routinetree import EnableTrigger
 from txndb.sql.types.core import type_by_oid
 
 Perform = Callable[[DdlContext, TableDesc, ast.AlterAction], Awaitable[None]]
-"""Does an action to one table."""
+"""Applies an action to a single table."""
 
 
 class AlterRecursion:
-    """Of one statement."""
+    """Applies the actions of one ALTER TABLE statement to a table and its descendants."""
 
     def __init__(self, c: DdlContext, perform: Perform, *, only: bool) -> None:
         self._c, self._perform, self._only = c, perform, only
@@ -48,7 +48,7 @@ class AlterRecursion:
         return table_of(self._c.catalog, table.id)
 
     def _children(self, table: TableDesc) -> Iterator[TableDesc]:
-        """Each as it is when its turn comes."""
+        """Yield the table's children lazily, so that each descriptor reflects the changes so far."""
         return (table_of(self._c.catalog, one) for one in table.child_ids)
 
     async def _do(self, table: TableDesc, action: ast.AlterAction) -> None:
@@ -70,7 +70,7 @@ class AlterRecursion:
     def _must_own(
         self, table: TableDesc, name: str, givers: Callable[[Catalog, TableDesc, str], list[TableDesc]]
     ) -> None:
-        """42P16 unless all of the family have a column or CHECK from this table alone."""
+        """Raise 42P16 if a table of the hierarchy inherits the column or CHECK from a table outside it."""
         family = {one.id: one for one in family_of(self._c.catalog, table)}
         for one in family.values():
             if any(giver.id not in family for giver in givers(self._c.catalog, one, name)):
@@ -78,7 +78,7 @@ class AlterRecursion:
         self._refuse_only(table)
 
     async def alter(self, table: TableDesc, action: ast.AlterAction) -> None:
-        """An action on the table that is named."""
+        """Apply an action to the named table, and recurse to its children where the action requires it."""
         match action:
             case ast.AddColumn():
                 await self._add_column(table, action)
@@ -193,7 +193,7 @@ class AlterRecursion:
                 await self._hand_new_checks(child)
 
     async def _drop(self, table: TableDesc, action: ast.DropColumn | ast.DropConstraint) -> None:
-        """A child keeps what is its own as well, or another parent's."""
+        """Drop a column or constraint recursively. A child keeps one that is local or that another parent also has."""
         if isinstance(action, ast.DropColumn):
             _refuse_key_column(table, action.name)
         await self._do(table, action)
@@ -230,7 +230,7 @@ def _refuse_key_column(table: TableDesc, name: str) -> None:
 
 
 def _definition(column: ColumnDesc, written: ast.ColumnDef) -> ast.ColumnDef:
-    """Of a parent's new column, for its children."""
+    """Build the definition with which a parent's new column is added to its children."""
     said: list[ast.Constraint] = [ast.NotNull(None, not column.not_null)]
     if isinstance(column.default, Draft):
         said.append(ast.DefaultValue(None, column.default.syntax))

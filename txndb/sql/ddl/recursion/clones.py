@@ -1,7 +1,7 @@
-"""After each DDL statement, partitions follow their parent's indexes, foreign keys and row triggers.
+"""After each DDL statement, partitions get clones of their parent's indexes, foreign keys and row triggers.
 
-So the statements that make, change and drop these know nothing of partitions. A copy names its original by
-`parent_id`, and cannot be changed without it.
+The statements that create, alter and drop those objects therefore need not know about partitions. A clone names its
+original in `parent_id`, and can only be changed through it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from txndb.sql.parse import ast
 
 
 async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *, cascade: bool) -> None:
-    """For the tables that have changed since `before`. Indexes come first: foreign keys need them."""
+    """Update the clones below the tables changed since `before`. Indexes come first, as foreign keys need them."""
     only = isinstance(node, ast.AlterTable | ast.CreateIndex) and node.table.only
     old = before.descriptors
     for table in _changed(c, before):
@@ -62,7 +62,7 @@ def _changed(c: DdlContext, before: Catalog) -> list[TableDesc]:
 
 
 def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
-    """The changed ones and those below them, each after its parent and as it is then."""
+    """Yield the partitioned tables at or below the changed ones, parents first, each in its current state."""
     for top in _changed(c, before):
         if top.strategy:
             yield from (again(c, one) for one in family_of(c.catalog, top) if one.strategy)
@@ -139,7 +139,7 @@ async def _add_foreign_key(c: DdlContext, table: TableDesc, key: ForeignKeyDesc)
 
 
 async def _hand_triggers(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
-    """A copy is enabled or disabled by itself."""
+    """Clone the parent's row triggers to a partition. Each clone keeps its own enabled state."""
     copies = {trigger.parent_id: trigger for trigger in child.triggers}
     child = replace(child, triggers=tuple(trigger for trigger in child.triggers if not trigger.parent_id))
     for trigger in parent.triggers:

@@ -1,6 +1,6 @@
-"""An index of a partitioned table has no entries: it is one index in each partition, its *parts*.
+"""Indexes on partitioned tables. Such an index has no entries: each partition has an index for it, its *part*.
 
-A unique one has all columns of the partition key, so that what is unique in each part is unique in the whole.
+A unique one includes all columns of the partition key, so that uniqueness in each part implies uniqueness overall.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def _with_index(table: TableDesc, index: IndexDesc) -> TableDesc:
 
 
 def take_in_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
-    """The new ones of a partitioned table. With ONLY they wait for their parts."""
+    """Check and register a partitioned table's new indexes. With ONLY, they are invalid until parts are attached."""
     for index in table.named_indexes:
         if index.stable_id:
             continue
@@ -51,7 +51,7 @@ def _held(c: DdlContext, table: TableDesc, position: int) -> Any:
 
 
 def _definition(c: DdlContext, table: TableDesc, index: IndexDesc) -> ast.CreateIndex:
-    """Without any name."""
+    """Return an index's definition as a CREATE INDEX without an index or table name."""
     elements = tuple(
         ast.IndexElement(
             _held(c, table, position),
@@ -101,7 +101,7 @@ async def _make_part(c: DdlContext, child: TableDesc, parent: TableDesc, whole: 
 async def clone_indexes(
     c: DdlContext, parent: TableDesc, child: TableDesc, *, new: bool, cascade: bool
 ) -> None:
-    """A partition's parts follow its parent's indexes. A `new` one gets those that wait for their parts too."""
+    """Match a partition's indexes to its parent's. A `new` partition also gets parts for invalid indexes."""
     for part in child.named_indexes:
         if part.parent_id and index_above(c.catalog, child, part) is None:
             now = next(one for one in again(c, child).named_indexes if one.name == part.name)
@@ -129,7 +129,7 @@ def _index(c: DdlContext, name: ast.Name) -> tuple[TableDesc, IndexDesc]:
 
 
 def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
-    """ALTER INDEX … ATTACH PARTITION."""
+    """Run ALTER INDEX … ATTACH PARTITION."""
     (parent, whole), (child, part) = _index(c, name), _index(c, action.name)
     message = f'cannot attach index "{part.name}" as a partition of index "{whole.name}"'
     if not parent.strategy:
