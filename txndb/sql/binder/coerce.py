@@ -41,8 +41,6 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.datetime.interval import fields_typmod
 
-MOMENTS = frozenset((1082, 1114, 1184, 1266, 3908, 3910, 3912, 4533, 4534, 4535))
-"""Dates, timestamps, their ranges and timetz, whose parsing depends on the session and the current time."""
 _CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
 
 

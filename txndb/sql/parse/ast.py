@@ -313,8 +313,6 @@ class Exclude(Constraint, frozen=True, eq=False):
 
 class Check(Constraint, frozen=True, eq=False):
     expr: Expr
-    """`text` is the expression's source text."""
-    text: str = ""
     valid: bool = True
     no_inherit: bool = False
 

@@ -42,12 +42,10 @@ class AlterEnum(Statement, frozen=True, eq=False):
 
 
 class CreateView(Statement, frozen=True, eq=False):
-    """CREATE [MATERIALIZED] VIEW. `text` is the query's source, which begins at offset `start` of the statement."""
+    """CREATE [MATERIALIZED] VIEW."""
 
     name: Name
     query: Query
-    text: str
-    start: int
     columns: tuple[str, ...] = ()
     or_replace: bool = False
     materialized: bool = False

@@ -389,8 +389,6 @@ class Target(Node, frozen=True, eq=False):
 
     expr: Expr
     alias: str | None = None
-    end: int = 0
-    """Of an expression without an alias: the offset of the token behind it."""
 
 
 class Alias(Node, frozen=True, eq=False):
@@ -454,8 +452,6 @@ class Join(FromItem, frozen=True, eq=False):
     alias: Alias | None = None
     using_alias: str | None = None
     """`USING (…) AS name`: a table of the merged columns."""
-    end: int = 0
-    """Of a NATURAL one: the offset of the token behind it."""
 
 
 class Locking(Node, frozen=True, eq=False):

@@ -17,7 +17,7 @@ EOF; `scan` adds SPACE COMMENT INCOMPLETE INVALID.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from txndb import limits
@@ -123,19 +123,6 @@ def syntax_error(sql: str, token: Token) -> SqlError:
 
 def near_error(what: str, sql: str, start: int, end: int, state: str = "42601") -> SqlError:
     return sql_error(state, f'{what} at or near "{sql[start:end]}"', position=start + 1)
-
-
-def with_strings(sql: str, texts: Mapping[int, str]) -> str:
-    """Replace the string literals at the 1-based positions in `texts` with the corresponding SQL text."""
-    for token in reversed(tokenize(sql)) if texts else ():
-        if token.kind == "STRING" and token.start + 1 in texts:
-            sql = sql[: token.start] + texts[token.start + 1] + sql[token.end :]
-    return sql
-
-
-def end_before(tokens: list[Token], offset: int) -> int:
-    """Return the end of the last token before `offset`. Text inserted there cannot fall inside a comment."""
-    return max(token.end for token in tokens if token.start < offset)
 
 
 _PLAIN_TOKENS: Final = re.compile(

@@ -19,8 +19,6 @@ from txndb.sql.types.datetime.interval import Interval, add_to_timestamp, add_to
 from txndb.sql.types.numeric.decimals import division_by_zero
 from txndb.sql.types.textio import to_single
 
-_INFINITY: Final = float("inf")
-
 
 def int2_overflow() -> NoReturn:
     raise sql_error("22003", "smallint out of range")

@@ -135,7 +135,7 @@ def join_qualified(
 
 
 def join_natural(ctx: ParseContext, pos: int, left: ast.FromItem, kind: Any, right: ast.FromItem) -> ast.Join:
-    return ast.Join(kind, left, right, natural=True, end=ctx.lookahead.start, pos=pos)
+    return ast.Join(kind, left, right, natural=True, pos=pos)
 
 
 def join_inner(ctx: ParseContext, pos: int) -> str:

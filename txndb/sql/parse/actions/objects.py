@@ -93,19 +93,12 @@ def create_materialized(
     if_not_exists: bool | None,
     name: ast.Name,
     columns: list[str] | None,
-    as_: Token,
+    _as: Token,
     query: ast.Query,
     with_data: bool | None,
 ) -> ast.CreateView:
-    view = ast.CreateView(
-        name, query, ctx.sql[as_.end : ctx.lookahead.start], as_.end, tuple(columns or ()), pos=pos
-    )
-    if with_data is not None:
-        text = view.text[: view.text.lower().rindex("with")]
-        view = msgspec.structs.replace(view, text=text)
-    return msgspec.structs.replace(
-        view, materialized=True, if_not_exists=bool(if_not_exists), with_data=with_data is not False
-    )
+    options: dict[str, Any] = {"if_not_exists": bool(if_not_exists), "with_data": with_data is not False}
+    return ast.CreateView(name, query, tuple(columns or ()), materialized=True, pos=pos, **options)
 
 
 def refresh(

@@ -257,7 +257,7 @@ def distinct_on(ctx: ParseContext, pos: int, keys: Row) -> Row:
 
 
 def target_plain(ctx: ParseContext, pos: int, expr: ast.Expr) -> ast.Target:
-    return ast.Target(expr, end=ctx.lookahead.start, pos=pos)
+    return ast.Target(expr, pos=pos)
 
 
 def target_alias(ctx: ParseContext, pos: int, expr: ast.Expr, alias: Token) -> ast.Target:

@@ -228,11 +228,9 @@ def column_primary(ctx: ParseContext, pos: int, _with: None) -> ast.Constraint:
 
 
 def check(
-    ctx: ParseContext, pos: int, opening: Token, expr: ast.Expr, closing: Token, alone: bool | None
+    ctx: ParseContext, pos: int, _open: Token, expr: ast.Expr, _close: Token, alone: bool | None
 ) -> ast.Constraint:
-    return ast.Check(
-        None, expr, ctx.sql[opening.end : closing.start].strip(), no_inherit=bool(alone), pos=pos
-    )
+    return ast.Check(None, expr, no_inherit=bool(alone), pos=pos)
 
 
 def column_references(

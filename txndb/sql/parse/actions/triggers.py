@@ -62,10 +62,8 @@ def transition(ctx: ParseContext, pos: int, side: str, name: str) -> tuple[str, 
     return side, name
 
 
-def trigger_when(
-    ctx: ParseContext, pos: int, opening: Token, condition: ast.Expr, closing: Token
-) -> ast.Check:
-    return ast.Check(None, condition, ctx.sql[opening.end : closing.start], pos=pos)
+def trigger_when(ctx: ParseContext, pos: int, _open: Token, condition: ast.Expr, _close: Token) -> ast.Check:
+    return ast.Check(None, condition, pos=pos)
 
 
 def trigger_call(

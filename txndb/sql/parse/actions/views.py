@@ -44,12 +44,11 @@ def create_view(
     ctx: ParseContext,
     pos: int,
     head: Callable[..., ast.CreateView],
-    as_: Token,
+    _as: Token,
     query: ast.Query,
     check: ast.StorageParameter | None,
 ) -> ast.CreateView:
-    end = ctx.lookahead.start if check is None else check.pos - 1
-    made = head(query, ctx.sql[as_.end : end], as_.end, pos=pos)
+    made = head(query, pos=pos)
     return made if check is None else replace(made, options=made.options + _pairs([check]))
 
 
