@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.sql.catalog.definitions import Node, Value, node
 from txndb.sql.catalog.rowtypes import as_fields, attributes_of
 from txndb.sql.catalog.snapshot import Catalog
@@ -24,9 +25,10 @@ def stored_value(catalog: Catalog, type_: SqlType, value: Any) -> Value:
     if not _needs_catalog(type_):
         return format_text(type_, value)
     if (element := element_of(type_)) is not None:
-        return node(
+        items = node(
             "array", *(stored_value(catalog, type_ if type(v) is list else element, v) for v in value)
         )
+        return node("bounds", items, *value.lower) if type(value) is BoundedArray else items
     if type_.category == "C":
         columns = attributes_of(catalog, type_.oid)
         fields: list[Value] = []
@@ -44,6 +46,9 @@ def loaded_value(catalog: Catalog, type_: SqlType, stored: Value) -> Any:
     """Return the value of a stored form. An attribute that was added since is NULL."""
     if not isinstance(stored, Node):
         return None if stored is None else parse_text(type_, str(stored))
+    if stored.kind == "bounds":
+        lower: Any = stored.fields[1:]
+        return with_bounds(loaded_value(catalog, type_, stored.fields[0]), lower)
     if stored.kind == "array":
         element = element_of(type_) or type_
         nested = [isinstance(item, Node) and item.kind == "array" for item in stored.fields]

@@ -338,7 +338,7 @@ class DmlBinder:
         excluded = make_scan(self.st, table, "excluded").columns
         both = Scope()
         both.merge(scope)
-        both.merge(self.target.scope(excluded, "excluded"))
+        both.merge(self.target.scope(excluded, "excluded", proposed=True))
         exprs = self.queries.exprs(both, "ON CONFLICT DO UPDATE")
         assignments = self.in_place(exprs, self.assignments(node.assignments, exprs, scope))
         condition = self.condition(node.where, exprs, "WHERE") if node.where is not None else None

@@ -647,9 +647,9 @@ class ExprBinder:
 
     def _row(self, node: ast.RowExpr) -> Expr:
         items = [self._as_text(v) if v.type.oid == UNKNOWN.oid else v for v in self.values_of(node)]
-        names = [f"f{at}" for at in range(1, len(items) + 1)]
+        names = node.names or [f"f{at}" for at in range(1, len(items) + 1)]
         type_ = row_type(zip([item.type for item in items], names, strict=True))
-        return MakeArray(type_, tuple(items))
+        return MakeArray(type_, tuple(items), node.names)
 
     def _as_text(self, value: Expr) -> Expr:
         """A literal in a row is text, until a cast of the row gives it the type that a definition stores."""
@@ -937,7 +937,7 @@ def whole_row(statement: BindContext, scope: Scope, table: str, node: ast.Node) 
     table = current.table_key(getattr(node, "qualifier", (table,)))
     columns = current.listed(table)
     if resolver := statement.resolving(node):
-        resolver.values[node.pos] = resolver.whole_row(columns)
+        resolver.values[node.pos] = resolver.whole_row(columns, may_be_missing=table in current.marks)
     fields = tuple(_through(statement, chain, column.read()) for column in columns)
     type_ = type_of_row(statement, columns)
     row = MakeArray(type_, fields, tuple(column.name for column in columns))

@@ -15,7 +15,7 @@ from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions import function_exists, is_aggregate
 from txndb.sql.functions.registry import EXTENSION_NAMES
 from txndb.sql.parse import ast
-from txndb.sql.parse.deparse import deparse
+from txndb.sql.parse.deparse import deparse, quote_literal
 from txndb.sql.parse.walk import nodes_in, rebuilt
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import USER_TYPES, is_type_name
@@ -106,6 +106,13 @@ class SqlRestorer(Restorer):
                 return ast.Literal("integer", int(text)) if text.isdigit() else node
             case ast.Cast(arg=ast.Literal(kind="string", value=text), type=ast.TypeName(name="boolean")):
                 return ast.Literal("boolean", text == "t")
+            case ast.SortKey():
+                return replace(node, expr=_as_key(node.expr))
+            case ast.Select():
+                group_by, distinct_on = (
+                    tuple(map(_as_key, keys)) for keys in (node.group_by, node.distinct_on)
+                )
+                return replace(node, group_by=group_by, distinct_on=distinct_on)
             case ast.TypeName(name="citext" | "citext[]") if node.oid < USER_TYPES:
                 return node if "public" in self._path else replace(node, parts=(f"public.{node.name}",))
             case ast.TableRef(name=ast.Name(schema="pg_catalog", name=name)) if name not in self.cte_names:
@@ -115,6 +122,16 @@ class SqlRestorer(Restorer):
                 if isinstance(first, ast.Select) and tuple(t.alias for t in first.targets) == alias.columns:
                     return replace(node, alias=ast.Alias(alias.name))
         return node
+
+
+def _as_key(key: ast.Expr) -> ast.Expr:
+    """Keep the cast of a constant that is sorted or grouped by. A bare number would name an output column."""
+    match key:
+        case ast.Cast(arg=ast.Literal(kind="string", value=str(text))):
+            return replace(key, arg=ast.Verbatim(quote_literal(text)))
+        case ast.GroupingSet() | ast.RowExpr():
+            return replace(key, items=tuple(map(_as_key, key.items)))
+    return key
 
 
 def definition_sql(

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.sql.binder.constants import stored_value
 from txndb.sql.binder.tree_format import KIND_OF, SYNTAX_OF
-from txndb.sql.catalog.definitions import Definition, Node, Reference, Value, node, references_in
+from txndb.sql.catalog.definitions import Definition, Node, Reference, Value, node, nodes_of, references_in
 from txndb.sql.catalog.descriptors import FIRST_USER_ID, TableDesc, ViewDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.rowtypes import attributes_of, fields_of
@@ -117,16 +117,29 @@ class Resolver:
         name_derived_columns(named, number)
         self.ranges[position] = stored
 
-    def whole_row(self, columns: Sequence[ResolvedColumn]) -> Node:
-        """Return the reference to the row that these columns form. The row of a join is built by a subquery."""
-        if columns and columns[0].range is not None:
+    def whole_row(self, columns: Sequence[ResolvedColumn], *, may_be_missing: bool) -> Node:
+        """Return the reference to the row that these columns form.
+
+        The row of a join, or of a table whose columns have aliases, is built from its columns. COALESCE keeps it one
+        value. Where an outer join has found no row for any of the ranges below, that row is NULL.
+        """
+        if columns and columns[0].range is not None and not any(map(self._has_alias, columns)):
             return node("row", columns[0].range)
-        number = self.range_number(-len(self._numbers) - 1)
-        targets = list_node([node("target", column.origin, column.name) for column in columns])
-        alias = node("range", number, "joined", list_node([column.name for column in columns]))
-        source = list_node([node("from query", node("query", node("select", targets)), alias)])
-        row = list_node([node("target", node("row", number), "joined")])
-        return node("scalar query", node("query", node("select", row, source)))
+        items, names = list_node([c.origin for c in columns]), list_node([c.name for c in columns])
+        built = node("call", "coalesce", list_node([node("make row", items, names)]))
+        if not (may_be_missing and columns):
+            return built
+        below = {one.fields[0]: None for one in nodes_of(items) if one.kind in ("column", "output")}
+        present = node("call", "num_nonnulls", list_node([node("row", one) for one in below]))
+        when = node("when", node("binary", ">", present, node("literal", "integer", 0)), built)
+        return node("case", None, list_node([when]), None)
+
+    def _has_alias(self, column: ResolvedColumn) -> bool:
+        match column.origin:
+            case Node(kind="column", fields=(_, int(owner_id), position, _)) if owner_id:
+                owner: Any = self._catalog.by_id(owner_id)
+                return any(c.position == position and c.name != column.name for c in owner.columns)
+        return False
 
     def definition(self, syntax: ast.Node | tuple[ast.Node, ...]) -> Definition:
         """Return the definition of syntax that has been bound."""
@@ -166,6 +179,9 @@ class Resolver:
         elif isinstance(value, ast.FieldSelect) and value.field == "*":
             type_, base = self.row_types[value.pos], self._store(value.base)
             named = [(name, self.field(base, type_, name)) for name, _ in fields_of(self._catalog, type_)]
+            if len(dict(named)) < len(named):
+                message = "a stored definition cannot expand a record that has two fields of the same name"
+                raise FeatureNotSupportedError(message, position=value.pos)
         else:
             named = [((syntax.alias or output_name(value)) if is_target else "", self._store(value))]
         return [node("target", stored, name) if is_target else stored for name, stored in named]
@@ -185,6 +201,11 @@ class Resolver:
                 arg, type_ = self._store(syntax.arg), self._store(syntax.type)
                 is_typed = isinstance(arg, Node) and arg.kind == "constant" and arg.fields[0] == type_
                 return arg if isinstance(arg, Node) and is_typed else node("cast", arg, type_)
+            case ast.Collate(
+                arg=ast.Literal() as literal
+            ):  # it may have become a constant without a collation
+                if any(type_.category != "S" for type_ in self._constants.get(literal.pos, ())):
+                    return self._literal(literal)
             case ast.FieldSelect():
                 return self.field(self._store(syntax.base), self.row_types[syntax.pos], syntax.field)
             case ast.FunctionCall() if syntax.pos in self.calls:

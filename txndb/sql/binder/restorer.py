@@ -200,7 +200,10 @@ class Restorer:
 
     def _type(self, oid: int, typmod: int) -> ast.TypeName:
         if oid < USER_TYPES:
-            return ast.TypeName((format_type(oid, typmod),), oid=oid, typmod=typmod)
+            name = format_type(oid, typmod)
+            if name in ("bit", "bit[]"):  # without quotes it would mean bit(1)
+                name = name.replace("bit", '"bit"')
+            return ast.TypeName((name,), oid=oid, typmod=typmod)
         return ast.TypeName(self.object_name(self.find(type_owner(oid))), (), oid % 2, oid=oid, typmod=typmod)
 
     # --- columns

@@ -172,15 +172,15 @@ class ChangeTarget:
             columns = [(column.name, value) for column, value in zip(view.columns, values, strict=True)]
         return Seen(columns, conditions)
 
-    def scope(self, cols: Sequence[Col], alias: str) -> Scope:
-        """Return the scope in which the statement sees a row of the target."""
+    def scope(self, cols: Sequence[Col], alias: str, *, proposed: bool = False) -> Scope:
+        """Return the scope in which the statement sees a row of the target. ON CONFLICT has a `proposed` row."""
         scope = _scope(ast.Alias(alias), self.seen(cols).columns)
         scope.read_from(self._demands[0])
-        if not self.views and self.instead is None and alias != "excluded":
+        if not self.views and self.instead is None and not proposed:
             scope.columns.append(table_oid(self.table, cols, alias))
         if resolver := self._st.resolving(self._named):
             named = cast(TableDesc, self._demands[0].relation)
-            range_ = alias if alias in ("excluded", "") else resolver.range_number(self._named.pos)
+            range_ = alias if proposed or not alias else resolver.range_number(self._named.pos)
             name_stored_columns(scope.columns, named, range_, named.id)
         return scope
 

@@ -30,7 +30,7 @@ _KINDS: Final[dict[str, tuple[type[ast.Node], str]]] = {
     "scalar query": (ast.ScalarSubquery, "query"),
     "array query": (ast.ArraySubquery, "query"),
     "make array": (ast.ArrayExpr, "items"),
-    "make row": (ast.RowExpr, "items"),
+    "make row": (ast.RowExpr, "items names"),
     "subscript": (ast.Subscript, "base index enclosed"),
     "slice": (ast.Slice, "base lower upper enclosed"),
     "record field": (ast.FieldSelect, "base field"),

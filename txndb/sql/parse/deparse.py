@@ -144,6 +144,9 @@ class _Deparser:
                 return self._indirection(n, enclose=True)
             case ast.ArrayExpr():
                 return f"ARRAY[{self._list(n.items)}]"
+            case ast.RowExpr() if n.names:
+                fields = self._list(map(ast.Target, n.items, n.names))
+                return f"(SELECT COALESCE(joined.*) FROM (SELECT {fields}) joined)"
             case ast.RowExpr():
                 return f"ROW({self._list(n.items)})"
             case ast.Exists() | ast.ArraySubquery() | ast.ScalarSubquery():

@@ -271,9 +271,10 @@ class FieldSelect(Expr, frozen=True, eq=False):
 
 
 class RowExpr(Expr, frozen=True, eq=False):
-    """`ROW(…)` or `(a, b, …)`."""
+    """`ROW(…)` or `(a, b, …)`. Only a stored definition has `names` for the fields, in the row of a join."""
 
     items: tuple[Expr, ...]
+    names: tuple[str, ...] = ()
 
 
 class When(Node, frozen=True, eq=False):

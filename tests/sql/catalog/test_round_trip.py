@@ -1,0 +1,75 @@
+"""A query gives the same answer as a view, and as a view that is created from what pg_get_viewdef prints."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.sql import wire
+from tests.sql.harness import Database, outcome, rows, run_async
+from txndb.errors import TxndbError
+from txndb.sql.system import system_schemas
+
+CORPUS = Path(__file__).parents[1] / "postgres"
+AWKWARD = """
+CREATE TABLE t (k int, x int, b bit(3))
+INSERT INTO t VALUES (1, 10, '101'), (2, 20, '011')
+SELECT k FROM t ORDER BY '1'::int, k DESC LIMIT 1
+SELECT DISTINCT ON ('1'::int) 1, count(*) OVER () FROM t
+SELECT count(*) FROM t GROUP BY 't'::bool, ROLLUP ('1'::int)
+SELECT b & '110' FROM t
+SELECT to_json(u)::text FROM t u (renamed)
+SELECT (q.u).renamed FROM (SELECT u FROM t u (renamed)) q
+SELECT j::text FROM t LEFT JOIN (t u JOIN t v USING (k)) j ON j.k > t.k
+"""
+
+
+async def answer(session, sql):
+    result = await session.execute(sql, ())
+    return [(c.type_oid, c.typmod) for c in result.columns], sorted(map(repr, result.rows))
+
+
+async def compare(statements):
+    """Run the statements, and return how many queries were compared with their views."""
+    db, compared = Database(), 0
+    db.kv.version_in_use, db.services.virtual = 5, system_schemas()
+    session = await db.session()
+    for sql in statements:
+        if not sql.startswith(("SELECT", "WITH", "VALUES", "(")) or "RETURNING" in sql:
+            await outcome(session, sql)
+            continue
+        try:
+            expected = await answer(session, sql)
+        except TxndbError:
+            continue
+        create = f"CREATE OR REPLACE VIEW copy ({', '.join(f'c{at}' for at in range(len(expected[0])))}) AS "
+        made = await outcome(session, create + sql)
+        if not expected[0] or "pseudo-type" in made.message:
+            continue
+        assert not made.error, f"{sql}: {made.message}"
+        (texts,) = await rows(session, "SELECT pg_get_viewdef('copy'), pg_get_viewdef('copy', true)")
+        assert await answer(session, "TABLE copy") == expected, sql
+        for text in texts:
+            await rows(session, create + text)
+            assert await answer(session, "TABLE copy") == expected, text
+        await rows(session, "DROP VIEW copy")
+        compared += 1
+    return compared
+
+
+def test_awkward_queries():
+    assert run_async(compare(AWKWARD.strip().split("\n"))) == AWKWARD.count("\nSELECT")
+
+
+@pytest.mark.parametrize("name", ["recursion", "groupingsets", "windows"])
+def test_queries_of_the_corpus(name):
+    sections = wire.read(CORPUS / f"{name}.txt")
+    assert sum(run_async(compare([s.sql for s in section if not s.params])) for _, section in sections) > 8
+
+
+def test_a_record_with_two_fields_of_one_name_is_not_expanded():
+    async def run():
+        session = await Database().session()
+        query = "SELECT (z.q).* FROM (SELECT q FROM (SELECT 1 a, 2 a) q) z"
+        assert (await outcome(session, f"CREATE VIEW v (x, y) AS {query}")).error == "0A000"
+
+    run_async(run())
