@@ -33,7 +33,7 @@ def int8_overflow() -> NoReturn:
 
 
 def int_divider(check: Callable[[int], int]) -> Callable[[int, int], int]:
-    """Division of one integer width."""
+    """Return the division function for one integer width."""
 
     def divide(a: int, b: int) -> int:
         if a >= 0 and b > 0:
@@ -62,7 +62,7 @@ def int_mod(a: int, b: int) -> int:
 
 
 def shifter(bits: int, left: bool) -> Callable[[int, int], int]:
-    """Shifts of one width: the count is taken modulo the machine's word, the result wraps."""
+    """Return a shift function for one width. The count is taken modulo the machine word, and the result wraps."""
     mask = 63 if bits == 64 else 31
     half, full = 1 << bits - 1, 1 << bits
 

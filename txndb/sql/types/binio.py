@@ -103,7 +103,7 @@ def encode_numeric(value: Decimal) -> bytes:
 
 
 def _joined(groups: tuple[int, ...]) -> int:
-    """Base-10000 digits as one number; halved, as adding them one by one is quadratic."""
+    """Combine base-10000 digits into one number by halves, because adding them one by one is quadratic."""
     if len(groups) > 64:
         middle = len(groups) // 2
         factor: int = 10_000 ** (len(groups) - middle)
@@ -311,7 +311,7 @@ def _encode_range(value: str, encode: Encoder) -> bytes:
 
 
 def _encode_multirange(encode: Encoder, value: str) -> bytes:
-    """How many ranges, then each with its length."""
+    """Encode the number of ranges, then each range with its length."""
     parts = list(map(encode, multiranges.members(value)))
     return _INT4.pack(len(parts)) + b"".join(_INT4.pack(len(part)) + part for part in parts)
 
@@ -366,7 +366,7 @@ def _decode_record(oid: int, ctx: EvalContext, data: bytes) -> Record:
 
 
 def _encode_record(ctx: EvalContext, value: tuple[Any, ...]) -> bytes:
-    """The count of fields, then each one's type and bytes."""
+    """Encode the number of fields, then each field's type and bytes."""
     parts = [_INT4.pack(len(value))]
     for item, type_ in zip(value, field_types(value), strict=True):
         parts.append(_UINT4.pack(type_.oid))

@@ -15,7 +15,7 @@ VARBIT: Final = 1562
 
 
 def parse(text: str) -> str:
-    """A literal: 0s and 1s, also behind a b; hexadecimal digits behind an x."""
+    """Parse a literal: binary digits with an optional b prefix, or hexadecimal digits with an x prefix."""
     if text[:1] in ("x", "X"):
         bits = []
         for digit in text[1:]:
@@ -47,7 +47,7 @@ def decode(data: bytes) -> str:
 
 
 def modifier(name: str) -> Callable[[Sequence[int]], int]:
-    """The n of BIT(n)."""
+    """Return the typmod function for the n of BIT(n)."""
 
     def read(given: Sequence[int]) -> int:
         if len(given) != 1:
@@ -62,7 +62,7 @@ def modifier(name: str) -> Callable[[Sequence[int]], int]:
 
 
 def fit_bit(length: int, explicit: bool) -> Callable[[str], str]:
-    """BIT(n): an assignment takes that length alone, a cast cuts or adds zeros."""
+    """Return the coercion to BIT(n). An assignment requires that exact length; a cast truncates or pads with zeros."""
 
     def fit(value: str) -> str:
         if explicit:
@@ -91,7 +91,7 @@ def of_integer(width: int) -> Callable[[int], str]:
 
 
 def to_integer(width: int, name: str) -> Callable[[str], int]:
-    """The integer that bits are."""
+    """Return the cast from a bit string to an integer type."""
 
     def convert(value: str) -> int:
         if len(value) > width:
@@ -117,7 +117,6 @@ unlike: Final = _combined(int.__xor__, "XOR")
 
 
 def inverted(value: str) -> str:
-    """~ bit."""
     return value.translate({48: "1", 49: "0"})
 
 
@@ -144,7 +143,6 @@ def get_bit(value: str, index: int) -> int:
 
 
 def set_bit(value: str, index: int, bit: int) -> str:
-    """The string with another bit at an index."""
     at = _at(value, index)
     if bit not in (0, 1):
         raise sql_error("22023", "new bit must be 0 or 1")
@@ -152,7 +150,6 @@ def set_bit(value: str, index: int, bit: int) -> str:
 
 
 def overlay(value: str, new: str, start: int, length: int | None = None) -> str:
-    """The string with a part of it replaced."""
     if start <= 0:
         raise sql_error("22011", "negative substring length not allowed")
     end = start + (len(new) if length is None else length) - 1
@@ -160,7 +157,6 @@ def overlay(value: str, new: str, start: int, length: int | None = None) -> str:
 
 
 def substring(value: str, start: int, count: int | None = None) -> str:
-    """substring(bit from start for count)."""
     if count is not None and count < 0:
         raise sql_error("22011", "negative substring length not allowed")
     end = None if count is None else max(start + count - 1, 0)

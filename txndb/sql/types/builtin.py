@@ -22,7 +22,7 @@ _SESSION: Final = "session"
 
 
 def temporal_typmod(name: str, suffix: str, modifiers: Sequence[int]) -> int:
-    """The p of TIMESTAMP(p) and its kin."""
+    """Return the typmod for the precision p of TIMESTAMP(p) and similar types."""
     if len(modifiers) != 1:
         raise sql_error("22023", "invalid type modifier")
     if modifiers[0] < 0:

@@ -45,7 +45,7 @@ _RANK: Final = {"implicit": 0, "assignment": 1, "explicit": 2}
 
 
 class Cast(msgspec.Struct, frozen=True):
-    """How to convert. `source` is a template over {0} in the names of RUNTIME; `needs` as of a function."""
+    """A conversion. `source` is a code template over {0} and the names in RUNTIME; `needs` is as for functions."""
 
     fn: Convert | None = None
     source: str | None = None
@@ -254,7 +254,7 @@ _OUTPUT_NEEDS_SESSION: Final = frozenset((17, 700, 701, 1082, 1114, 1184, 1186, 
 
 @lru_cache(maxsize=4096)
 def find_cast(source: SqlType, target: SqlType, context: Context = "explicit") -> Cast | None:
-    """How a value of one type becomes one of another in a context; None = it does not."""
+    """Find the cast between two types that is allowed in a context, or return None."""
     if target.typmod >= 0 and (source.oid, target.oid) in _FITTED and context == "explicit":
         return Cast(_FITTED[source.oid, target.oid](target.typmod))
     base = _base_cast(source, target, context)
@@ -294,7 +294,7 @@ def _base_cast(source: SqlType, target: SqlType, context: Context) -> Cast | Non
 
 
 def _reads_session(sql_type: SqlType) -> bool:
-    """Whether texts of a type need the catalogue, or the time zone as those of tstzrange do."""
+    """Whether a type's text form depends on the catalog, or on the time zone as that of tstzrange does."""
     return reads_names(sql_type) or (sql_type.element or sql_type.oid) in RANGE_ELEMENTS | MULTIRANGES
 
 

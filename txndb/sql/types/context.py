@@ -1,8 +1,8 @@
-"""What a value conversion or function may need to know beyond its arguments: the session and the transaction.
+"""The session and transaction state that conversions and functions may need besides their arguments.
 
 Functions that declare `needs` get an `EvalContext` as their first argument. The executor makes one for a session and
-sets the times per transaction and statement; nothing here reads a clock or draws a random number by itself.
-Invariant: times are microseconds since 2000-01-01 00:00 UTC (the representation of TIMESTAMPTZ).
+sets the times per transaction and statement; nothing here reads a clock or draws a random number by itself. Invariant:
+times are microseconds since 2000-01-01 00:00 UTC (the representation of TIMESTAMPTZ).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from txndb.sql.types.zones import UTC, Zone
 
 
 class Names(Protocol):
-    """The catalogue's names, for reg* types. `kind` is the type's name: regclass, regtype, regproc, …"""
+    """The catalog's names, for reg* types. `kind` is the type's name: regclass, regtype, regproc, …"""
 
     def oid_of(self, kind: str, name: str) -> int:
         """The OID of a name; raises the SQL error for an unknown one."""
@@ -27,7 +27,7 @@ class Names(Protocol):
         """The names and types of a composite type's attributes."""
 
     def enum_number(self, oid: int, label: str) -> int:
-        """The value of an enumerated type that a label means; 22P02 for none."""
+        """Return the value of an enum label; raises 22P02 for an unknown label."""
 
     def enum_numbers(self, oid: int) -> list[int]:
         """All values of an enumerated type, in order."""
@@ -46,7 +46,7 @@ class RoutineCalls(Protocol):
 
 
 class Styles(NamedTuple):
-    """The settings, beside the time zone, on which texts of values depend."""
+    """The settings other than the time zone that affect the text form of values."""
 
     date: str = "ISO"
     order: str = "MDY"
@@ -72,7 +72,7 @@ def _no_random_bytes(count: int) -> bytes:
 
 
 class EvalContext:
-    """The session's and transaction's side of an expression. Attributes are set by the executor."""
+    """The session and transaction state that an expression can read. The executor sets the attributes."""
 
     __slots__ = (
         "clock_us",

@@ -5,9 +5,9 @@ Invariants
 2. `kind` names the one internal Python representation, which the key and row encoders go by: int, bool, float,
    decimal, str, bytes, uuid, interval, array, record, void. DATE (days) and TIMESTAMP[TZ] (microseconds), both since
    2000-01-01, are of kind int. "+inf"/"-inf" of dates are the extreme int32/int64.
-3. OIDs, categories, preferred types and typmod encodings are those of PostgreSQL 15's catalogue (pg_type.dat).
+3. OIDs, categories, preferred types and typmod encodings are those of PostgreSQL 15's catalog (pg_type.dat).
 
-Newer types are defined by one record each (`defined`), from which the tables here and in the siblings are filled.
+Newer types are defined by one record each (`builtin`), from which the tables here and in the siblings are filled.
 It holds no values and no functions on values; those are in the sibling modules.
 """
 
@@ -44,7 +44,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     element: int = 0
     array: int = 0
     fields: tuple[tuple[str, SqlType], ...] = ()
-    """Of a row value, where they are known: names and types."""
+    """For a row type, the names and types of the fields if they are known."""
 
     def with_typmod(self, typmod: int) -> SqlType:
         """The same type under another modifier."""
@@ -52,7 +52,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def has_forms(self) -> bool:
-        """Equal values of it may differ: 1.0 = 1.000 and 0 = -0. What is remembered by value must tell them apart."""
+        """Whether equal values can differ, as in 1.0 = 1.000 and 0 = -0. A cache by value must distinguish them."""
         return self.kind in ("decimal", "float", "record")
 
     @property
@@ -62,7 +62,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def row_kind(self) -> str:
-        """How rows hold it (`txndb.encoding.rows`)."""
+        """Return the type's kind in the row encoding (`txndb.encoding.rows`)."""
         return type_by_oid(self.element).kind + "[]" if self.kind == "array" else self.kind
 
     @property
@@ -156,9 +156,9 @@ def _build_registry() -> dict[int, SqlType]:
 _BY_OID: Final = _build_registry()
 
 USER_TYPES: Final = 1 << 30
-"""From here on lie the oids of types that users made: even ones of enumerated types, the next odd one of its arrays."""
+"""The first oid of user-defined types. An enum type has an even oid, and its array type the next odd one."""
 ROW_TYPES: Final = USER_TYPES + (1 << 29)
-"""From here on, likewise, those of composite types and of the rows of tables."""
+"""The first oid of composite types and table row types, which are numbered in the same way."""
 USER_TYPE_OWNERS: Final[ContextVar[tuple[Mapping[int, Any], ...]]] = ContextVar(
     "user type owners", default=()
 )
@@ -166,7 +166,7 @@ USER_TYPE_OWNERS: Final[ContextVar[tuple[Mapping[int, Any], ...]]] = ContextVar(
 
 
 def type_owner(oid: int) -> int:
-    """The id of the type, table or view that the oid of a user's type, or of its arrays, is made of."""
+    """Return the id of the type, table or view from which a user-defined type's or array type's oid is derived."""
     return (oid - (ROW_TYPES if oid >= ROW_TYPES else USER_TYPES)) // 2
 
 
@@ -246,7 +246,7 @@ def names_objects(sql_type: SqlType) -> bool:
 
 
 def reads_names(sql_type: SqlType) -> bool:
-    """Whether the texts of its values are names of the catalogue's: of regclass and its kin, of enumerated types."""
+    """Whether the type's text form consists of catalog names, as for the reg* and enum types."""
     oid = sql_type.element or sql_type.oid
     return oid in REG_OIDS or oid >= USER_TYPES
 
@@ -257,12 +257,12 @@ def row_type(fields: Iterable[tuple[SqlType, str]]) -> SqlType:
 
 
 RANGE_ELEMENTS: Final = {3904: 23, 3906: 1700, 3908: 1114, 3910: 1184, 3912: 1082, 3926: 20}
-"""The range types, and what they are ranges of."""
+"""Maps each range type to its element type."""
 MULTIRANGES: Final = {4451: 3904, 4532: 3906, 4533: 3908, 4534: 3910, 4535: 3912, 4536: 3926}
-"""The multirange types, and their ranges'."""
+"""Maps each multirange type to its range type."""
 
 REG_OIDS: Final = frozenset((24, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191))
-"""The oid-like types whose text form is a catalogue name."""
+"""The oid-like types whose text form is a catalog name."""
 
 _SQL_NAMES: Final = {
     "boolean": "bool",
@@ -338,7 +338,7 @@ def element_of(array: SqlType) -> SqlType | None:
 
 
 def is_type_name(name: str) -> bool:
-    """Whether the system has a type of that name."""
+    """Whether a built-in type has that name."""
     return name in _BY_NAME
 
 

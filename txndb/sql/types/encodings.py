@@ -65,7 +65,7 @@ _OTHERS: Final = (
     "SJIS",
     "UHC",
 )
-"""Of several bytes a character: known by name only."""
+"""The multibyte encodings, which are known by name only."""
 _ALIASES: Final = {
     "abc": "WIN1258",
     "alt": "WIN866",
@@ -138,8 +138,8 @@ def _no_equivalent(data: bytes, source: str, target: str) -> SqlError:
 
 
 class Decoder:
-    """Bytes as they arrive to text; a piece may end within a character. What precedes a wrong byte is still given, and
-    `error` is what comes after it."""
+    """Decodes a byte stream whose pieces may end within a character. The text before an invalid byte is still returned,
+    and `error` then holds the error to raise after it."""
 
     def __init__(self, encoding: Encoding) -> None:
         self.encoding = encoding
@@ -147,7 +147,7 @@ class Decoder:
         self._rest = b""
 
     def feed(self, piece: bytes, *, last: bool = False) -> str:
-        """The text that is certain; with `last` all of it."""
+        """Return the text of the complete characters so far, or all remaining text if `last`."""
         data = self._rest + piece if self._rest else piece
         self._rest = b""
         try:

@@ -1,11 +1,11 @@
-"""The terms of inverted indexes (GIN): what a value is found by, and what a condition looks for.
+"""The terms of inverted indexes (GIN): those extracted from a value, and those that a condition searches for.
 
 A row that meets a condition has all terms of one of its alternatives; a row that has them need not meet it, so the
 condition is always tested as well. Terms are stored: how they are made is part of the store's format.
 
 | class | terms of a value |
 |---|---|
-| `array_ops` | each element, as it stands in a key |
+| `array_ops` | each element, in its key encoding |
 | `jsonb_path_ops` | each scalar with the keys that lead to it |
 | `jsonb_ops` | those, and the keys of the outermost object |
 | `tsvector_ops` | each lexeme |
@@ -35,14 +35,14 @@ OPERATORS: Final = {
     "tsvector_ops": ("@@",),
     "gin_trgm_ops": ("~~", "~~*"),
 }
-"""By class: what its index answers, with the column on the left."""
+"""The operators that each class supports, with the column on the left."""
 _LITERAL: Final = re.compile(r"(?:[^%_\\]|\\.)+", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 _PATH_BYTES: Final = 256
 
 
 def classes_of(type_: SqlType) -> tuple[str, ...]:
-    """Those that take a type, its default first ("" where it has none)."""
+    """Return the operator classes that accept a type, with its default first ("" if it has none)."""
     if type_.kind == "array":
         return ("array_ops",)
     if type_.name == "tsvector":
@@ -53,7 +53,7 @@ def classes_of(type_: SqlType) -> tuple[str, ...]:
 
 
 def terms_of(name: str, type_: SqlType) -> Callable[[Any], Terms]:
-    """What gives the terms of a value that is not NULL, under a class."""
+    """Return the function that extracts the terms of a non-NULL value for an operator class."""
     if name == "array_ops":
         element = type_by_oid(type_.element)
         kind, form = key_form(element) or (element.kind, lambda item: item)
@@ -64,7 +64,7 @@ def terms_of(name: str, type_: SqlType) -> Callable[[Any], Terms]:
 
 
 def alternatives(name: str, type_: SqlType, operator: str, value: Any) -> list[Terms]:
-    """What `column operator value` looks for. An alternative without terms may be met by any row."""
+    """Return the alternative term sets for `column operator value`. An empty one may match any row."""
     if name == "tsvector_ops":
         return [list(map(str.encode, one)) for one in matching.needed(queries.load(value))]
     if name == "gin_trgm_ops":
@@ -85,7 +85,7 @@ def _leaf(value: Any) -> bytes:
 
 
 def _scalars(text: str) -> Terms:
-    """Arrays add nothing to the way: an outermost one contains its scalars."""
+    """Return the scalars with their key paths. Arrays add no step, as a top-level array contains its scalars."""
     found: Terms = []
     todo = [(b"", load(text))]
     while todo:
@@ -100,12 +100,12 @@ def _scalars(text: str) -> Terms:
 
 
 def _scalars_and_keys(text: str) -> Terms:
-    """A key is written as an outermost string is, which `?` finds too."""
+    """Also return the top-level keys, encoded like top-level strings, which `?` finds too."""
     value = load(text)
     return _scalars(text) + (list(map(_leaf, value)) if type(value) is dict else [])
 
 
 def _trigrams(text: str) -> Terms:
-    """ASCII alone, for the case of other letters may change with the version of Unicode."""
+    """Return ASCII-only trigrams, because the case of other letters may change with the Unicode version."""
     folded = lower(text).encode("ascii", "replace")
     return [folded[at : at + 3] for at in range(len(folded) - 2)]

@@ -1,4 +1,4 @@
-"""The hashes by which PostgreSQL gives rows to partitions, so that a dump of either restores into the other.
+"""PostgreSQL's hash functions for hash partitioning, so that a dump of either database restores into the other.
 
 They are Bob Jenkins's lookup3 with a seed and 64 bits of result, over each type's bytes on a little-endian machine.
 """
@@ -51,7 +51,7 @@ def _of_float(value: float) -> int:
 
 
 def _of_numeric(value: Decimal) -> int:
-    """By its digits to the base 10,000, without zeros at the end."""
+    """Hash a NUMERIC by its base-10000 digits, without trailing zeros."""
     if not value.is_finite():
         return _SEED
     if not value:
@@ -82,7 +82,7 @@ def is_hashed(type_: SqlType) -> bool:
 
 
 def partition_hash(types: Sequence[SqlType], values: Sequence[Any]) -> int:
-    """Of a key; NULLs add nothing."""
+    """Hash a partition key, ignoring NULLs."""
     made = 0
     for type_, value in zip(types, values, strict=True):
         if value is not None:

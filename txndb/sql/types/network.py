@@ -87,13 +87,13 @@ def parse_cidr(text: str) -> str:
 
 
 def _classful(address: int) -> int:
-    """The mask that networks of an address had before there were masks."""
+    """Return the classful netmask length of an address."""
     first = address >> 24
     return 8 if first < 128 else 16 if first < 192 else 24
 
 
 def order_key(value: str) -> str:
-    """What values are ordered by, in keys too."""
+    """Return the sort key of a value, which is also its key encoding."""
     host, mask = parts(value)
     bits = f"{int(host):0{host.max_prefixlen}b}"
     return f"{host.version}{bits[:mask]}!{bits}"
@@ -127,7 +127,7 @@ def decoder(*, cidr: bool) -> Callable[[bytes], str]:
 
 
 def show(value: str) -> str:
-    """As text: the mask is always there."""
+    """Return the text form that always includes the mask."""
     return _text(*parts(value), cidr=True)
 
 

@@ -2,7 +2,7 @@
 
 `sort_key(type)` maps a value to something whose Python order is the type's SQL order, `group_key(type)` to something
 hashable whose equality is the type's SQL equality (GROUP BY, DISTINCT, hash joins). None means that the value itself
-will do. NULL is the caller's affair.
+will do. The caller handles NULL.
 Text compares by code point (collation "C"; for UTF-8 the same as by byte). CHAR(n) ignores trailing blanks. NaN equals
 itself and is greatest. Intervals compare at 30 days a month. Arrays compare element by element, NULL elements last;
 where one's elements begin the other's, the shorter is less, and of equal ones that with fewer dimensions.
@@ -72,7 +72,7 @@ def compares(sql_type: SqlType) -> bool:
 
 
 def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
-    """The kind and the form in which values stand in keys; None: they do themselves, under their own kind."""
+    """Return the kind and conversion for encoding values in keys, or None if they are encoded as they are."""
     if sql_type.kind == "interval":
         return "uuid", interval.key_form
     if sql_type.kind == "record":
@@ -90,7 +90,7 @@ def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
 
 
 def _array_form(element: SqlType) -> Form:
-    """The elements' own forms, something that is less than any, then sizes and lower bounds."""
+    """Return the array key encoding: the elements' encodings, a lowest terminator, then sizes and lower bounds."""
     kind, form = key_form(element) or (element.kind, None)
     kinds = (kind,)
 
@@ -156,7 +156,7 @@ def elements(value: list[Any]) -> list[Any]:
 
 
 def record_key(value: tuple[Any, ...]) -> tuple[Any, ...]:
-    """What a row value is ordered, grouped and compared by."""
+    """Return the key by which a row value is ordered, grouped and compared."""
     return tuple(
         (True, 0) if item is None else (False, item if key is None else key(item))
         for item, key in zip(value, _field_keys(field_types(value)), strict=True)

@@ -1,10 +1,10 @@
 r"""POSIX regular expressions as PostgreSQL's "advanced" ones (manual, section 9.7.3), on the `regex` module.
 
-A pattern is translated character by character, and what PostgreSQL refuses is refused here with its words; nothing of
+A pattern is translated character by character, and what PostgreSQL refuses is refused with the same message; nothing of
 the module's own syntax gets through. Compiled patterns are cached by text.
 Invariants
 1. Of the matches at the leftmost place the longest is found, unless the pattern has a lazy quantifier.
-2. A search takes MATCH_S_MAX at most, then it is given up with 54001: the node's brain is one thread, and some patterns
+2. A search takes MATCH_S_MAX at most, then it is given up with 54001: the node's core is one thread, and some patterns
    try exponentially many ways. Short texts under simple patterns need no clock (`quick_characters`).
 What differs: with lazy and greedy quantifiers in one pattern each is what it says, the first does not rule the others;
 a repeated group that could match nothing in its last turn may be reported as empty.
@@ -22,13 +22,13 @@ from txndb.errors import SqlError, sql_error
 
 Match = regex.Match[str]
 MATCH_S_MAX: Final = 0.5
-"""Processor time of one search."""
+"""The limit on the processor time of one search."""
 _CHARACTERS_PER_S: Final = 1_000_000
 PATTERN_CHARACTERS_MAX: Final = 16 * 1024
-"""Of a pattern whose counted repetitions are written out, as the module does when it compiles one."""
+"""The size limit of a pattern with its counted repetitions expanded, as the `regex` module compiles it."""
 REPETITIONS_MAX: Final = 255
 _QUICK_STEPS: Final = 1_000_000
-"""So many steps of the matcher take a few milliseconds."""
+"""This many matcher steps take a few milliseconds."""
 
 _CLASS_NAMES: Final = "alpha digit alnum upper lower space blank punct xdigit cntrl print graph word"
 _CLASSES: Final = frozenset(_CLASS_NAMES.split())
@@ -71,7 +71,7 @@ def _no_operand() -> SqlError:
 
 
 class _Options:
-    """What the letters of the flags mean."""
+    """The options that the flag letters set."""
 
     def __init__(self, flags: str) -> None:
         self.ignore_case = self.expanded = self.literal = False
@@ -92,7 +92,7 @@ class _Options:
 
 
 class _Translator:
-    """Reads a pattern and writes the module's; `ways` and `repeats` say how much backtracking it may take."""
+    """Translates a pattern for the `regex` module. `ways` and `repeats` estimate how much it may backtrack."""
 
     def __init__(self, text: str, options: _Options) -> None:
         self.text = text
@@ -100,7 +100,7 @@ class _Translator:
         self.at = 0
         self.out: list[str] = []
         self.open: list[tuple[bool, int]] = []
-        """Of each group that is not closed, whether it can be repeated and its number, 0 without one."""
+        """For each open group, whether it can be repeated, and its number (0 if it does not capture)."""
         self.sizes = [0]
         """How long each open group is, the whole pattern first."""
         self.last_size = 0
@@ -237,7 +237,7 @@ class _Translator:
         return found is not None and len(found[0]) > 1 and _small(found[0]) > self.groups
 
     def _character(self) -> str:
-        """The one character an escape means; the place moves behind it."""
+        """Consume an escape, and return the character that it denotes."""
         letter = self.text[self.at + 1 : self.at + 2]
         self.at += 2
         if letter in _CHARACTERS:
@@ -298,7 +298,7 @@ class _Translator:
         return low if first == last else f"{low}-{high}"
 
     def _single(self, text: str) -> str:
-        """What a range cannot begin with."""
+        """Return an item that may not begin a range, and raise if it does."""
         if self.text.startswith("-", self.at) and not self.text.startswith("-]", self.at):
             raise _invalid("invalid character range")
         return text
@@ -343,12 +343,12 @@ _STEPS: Final = {
 
 
 def _small(digits: str) -> int:
-    """A number of a pattern; any above a million is as good as another."""
+    """Parse a number in a pattern, capped at a million."""
     return int(digits) if len(digits) < 7 else 1_000_000
 
 
 class Compiled(NamedTuple):
-    """A pattern; `quick_characters` is the length of texts that it is done with soon in any case."""
+    """A compiled pattern. Texts of up to `quick_characters` characters are always matched quickly."""
 
     pattern: regex.Pattern[str]
     quick_characters: int
@@ -391,13 +391,13 @@ def _without_prefix(text: str, flags: str) -> tuple[str, str]:
 
 
 def too_slow() -> SqlError:
-    """The error of a match that was given up."""
+    """Return the error for a match that timed out."""
     hint = "Write it without repetitions in repetitions, or match shorter texts."
     return sql_error("54001", "regular expression takes too long to match", hint=hint)
 
 
 def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Match | None:
-    """The first match; of which length does not matter without `longest`."""
+    """Return the first match. Without `longest`, it may have any length."""
     compiled, quick_characters = _compiled(pattern, flags, longest)
     if len(value) <= quick_characters:
         return compiled.search(value)
@@ -408,7 +408,7 @@ def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Mat
 
 
 def find_all(value: str, pattern: str, flags: str = "", start: int = 0) -> Iterator[Match]:
-    """All matches from a place on. Long texts have longer, as each of their characters may be a match."""
+    """Yield all matches from `start` on. Long texts get more time, as each character may be a match."""
     if start > len(value):
         return
     bound_s = MATCH_S_MAX + len(value) / _CHARACTERS_PER_S

@@ -167,7 +167,7 @@ def to_single(value: float) -> float:
 
 
 def parse_text_value(text: str, ctx: EvalContext) -> str:
-    """TEXT and its kin hold any character but NUL."""
+    """Validate a value of a text type, which may hold any character except NUL."""
     if "\0" in text:
         raise sql_error("22021", 'invalid byte sequence for encoding "UTF8": 0x00')
     return text
@@ -249,7 +249,7 @@ def _reg_parser(kind: str) -> Parser:
 
 
 def _enum_parser(oid: int) -> Parser:
-    """Without a catalogue the numbers of labels are read and written: so descriptors hold values."""
+    """Return an enum's parser. Without a catalog it reads label numbers, the form in which descriptors hold values."""
 
     def parse(text: str, ctx: EvalContext) -> int:
         return int(text) if ctx.names is None else ctx.names.enum_number(oid, text)
@@ -382,7 +382,7 @@ def format_float4(value: float) -> str:
 
 
 def _rounded_formatter(digits: int) -> Formatter:
-    """As extra_float_digits asks where it is not positive: so many significant digits."""
+    """Return a formatter with `digits` significant digits, for an extra_float_digits that is not positive."""
     digits = max(digits, 1)
 
     def render(value: float) -> str:
@@ -445,7 +445,7 @@ _BYTE_ESCAPES: Final = {code: f"\\{code:03o}" for code in range(256) if not 32 <
 
 
 def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Formatter:
-    """The output function of a type, for one session (its time zone, its catalogue)."""
+    """The output function of a type, for one session (its time zone, its catalog)."""
     found = (ctx.styles != USUAL_STYLES and _styled(sql_type.oid, ctx)) or _FORMATTERS.get(sql_type.oid)
     if found is not None:
         return found

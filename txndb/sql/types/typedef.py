@@ -1,6 +1,5 @@
-"""What there is to say of a type, in one place: the tables of text forms, binary forms, orders, casts, operators, keys
-and rows are filled from it.
-"""
+"""The record that defines a type in one place. The tables of text forms, binary forms, orders, casts, operators, keys
+and rows are filled from it."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ Context = Literal["implicit", "assignment", "explicit"]
 
 
 class CastRow(msgspec.Struct, frozen=True):
-    """A cast of the type from or to another; `needs` as of a function."""
+    """A cast from or to another type. `needs` has the same meaning as for a function."""
 
     source: int
     target: int
@@ -23,7 +22,7 @@ class CastRow(msgspec.Struct, frozen=True):
     fn: Callable[..., Any] | None = None
     needs: str | None = None
     fitted: Callable[[int], Callable[[Any], Any]] | None = None
-    """The function for a typmod, where that is not what `fn` gives and then is cut."""
+    """Returns the cast function for a typmod, where that differs from applying `fn` and then the typmod."""
 
 
 class TypeDefinition(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,7 +32,7 @@ class TypeDefinition(msgspec.Struct, frozen=True, kw_only=True):
     array: int
     name: str
     title: str = ""
-    """How SQL spells it, where that is not the name."""
+    """The type's SQL spelling, if it differs from the name."""
     kind: str
     """The internal representation, as rows hold it."""
     length: int = -1
@@ -51,16 +50,16 @@ class TypeDefinition(msgspec.Struct, frozen=True, kw_only=True):
     extremes: bool = True
     """Whether min() and max() take it."""
     order: Callable[[Any], Any] | None = None
-    """What values are ordered, grouped and hashed by; None: themselves."""
+    """The key by which values are ordered, grouped and hashed; None means the value itself."""
     key: tuple[str, Callable[[Any], Any]] | None = None
-    """The kind and the form in which they stand in keys; None: themselves."""
+    """The kind and conversion for encoding values in keys; None means the value itself."""
 
     modifier: Callable[[Sequence[int]], int] | None = None
-    """The typmod of what is written in parentheses; None: nothing may be."""
+    """Converts the modifiers in parentheses to a typmod; None if the type takes no modifiers."""
     spell: Callable[[str, int], str] | None = None
     """The type's name with a modifier."""
     fit: Callable[[int, bool], Callable[[Any], Any] | None] | None = None
-    """(typmod, whether the cast is explicit) -> what makes a value fit."""
+    """Returns the function that coerces a value to a typmod, given the typmod and whether the cast is explicit."""
     reads_session: bool = False
     """Whether reading its text depends on the session."""
     extension: str = ""

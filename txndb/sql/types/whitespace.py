@@ -1,4 +1,4 @@
-"""What PostgreSQL's input functions take for white space: ASCII's, as C's isspace does, and no other."""
+"""White space as PostgreSQL's input functions define it: only the ASCII characters of C's isspace."""
 
 from typing import Final
 

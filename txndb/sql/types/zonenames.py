@@ -1,4 +1,4 @@
-"""What abbreviations of time zones mean. Source of the facts: PostgreSQL 15, timezonesets/Default."""
+"""Time zone abbreviations, taken from PostgreSQL 15's timezonesets/Default."""
 
 from __future__ import annotations
 
@@ -82,6 +82,6 @@ _BY_ZONE: Final = {
 }
 
 ABBREVIATIONS: Final = {name: east * 60 for east, names in _BY_MINUTES_EAST.items() for name in names.split()}
-"""Those of one offset, in seconds east."""
+"""The abbreviations with a fixed offset, in seconds east."""
 CHANGING: Final = {name: zone for zone, names in _BY_ZONE.items() for name in names.split()}
-"""Those whose offset has changed over the years, and the zone that tells how."""
+"""The abbreviations whose offset has changed over the years, each with the zone that has its history."""

@@ -28,7 +28,7 @@ _DATETIME_MAX_US: Final = (datetime(9999, 12, 29) - _EPOCH) // timedelta(microse
 
 
 _ABBREVIATION: Final = re.compile(r"<([^>]*)>|([A-Za-z]+)")
-"""Of a zone that is written with its offset: UTC+3, <+03>-3."""
+"""Matches the abbreviation in a zone that is written with its offset: UTC+3, <+03>-3."""
 
 
 class Zone:
@@ -82,7 +82,7 @@ def _offset_seconds(moment: datetime) -> int:
 
 
 class _WinterTime(Zone):
-    """A zone's time without its summers: MSK, beside which there was MSD."""
+    """A zone's standard time without its daylight saving time, such as MSK as opposed to MSD."""
 
     __slots__ = ()
 
@@ -128,13 +128,13 @@ def find_zone(name: str) -> Zone | None:
 
 @lru_cache(maxsize=256)
 def session_zone(name: str) -> Zone:
-    """The zone that the setting TimeZone means: there CET is the zone with a summer time, not the abbreviation."""
+    """Resolve the TimeZone setting, in which CET is the zone with daylight saving time, not the abbreviation."""
     found = _iana(name.upper()) if name.lower() in ("cet", "eet", "met", "wet") else None
     return found or zone_by_name(name)
 
 
 def _by_rule(name: str) -> Zone | None:
-    """POSIX's form with a summer time, CST6CDT,M3.2.0,M11.1.0: read as a zone file that has nothing else (RFC 8536)."""
+    """Parse a POSIX rule such as CST6CDT,M3.2.0,M11.1.0, as a zone file with only that footer (RFC 8536)."""
     found = _WITH_SUMMER.fullmatch(name)
     if found is None:
         return None

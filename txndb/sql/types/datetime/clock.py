@@ -105,7 +105,7 @@ def round_timetz(value: int, precision: int) -> int:
 
 
 def add_interval(time_us: int, span: Interval) -> int:
-    """Around the clock; days and months do not count."""
+    """Add an interval to a time, wrapping around midnight and ignoring days and months."""
     return (time_us + span.microseconds) % DAY_US
 
 
@@ -203,7 +203,7 @@ def make_time(hour: int, minute: int, second: float) -> int:
 
 
 def at_zone(ctx: EvalContext, zone_name: str, value: int) -> int:
-    """The same time as another zone's clocks show it today."""
+    """Convert a TIMETZ to another zone, using that zone's offset today."""
     return _moved(value, -_offset_today(zone_by_name(zone_name), ctx))
 
 
@@ -226,7 +226,7 @@ _UNITS: Final[dict[str, tuple[int, int]]] = {
 
 
 def extract(unit: str, time_us: int) -> Decimal | None:
-    """A field of a time of day; None: it has no such field."""
+    """Extract a field from a time of day, or return None if it has no such field."""
     if unit in _UNITS:
         modulus, digits = _UNITS[unit]
         return Decimal(time_us % modulus).scaleb(-digits)

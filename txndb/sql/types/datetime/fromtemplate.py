@@ -26,7 +26,7 @@ _NUMBERS: Final = {
     **{"SSSS": ("SSSS", 5), "SSSSS": ("SSSS", 5), "IW": ("WW", 2), "ID": ("D", 1), "IDDD": ("DDD", 3)},
     **{"TZH": ("TZH", 2), "TZM": ("TZM", 2), "Y,YYY": ("year", 5)},
 }
-"""What each pattern gives, and its digits where no separator follows."""
+"""The field that each numeric pattern sets, and its width if no separator follows."""
 _WORDS: Final = {
     "MONTH": ("MM", MONTH_NAMES),
     "MON": ("MM", tuple(name[:3] for name in MONTH_NAMES)),
@@ -36,7 +36,7 @@ _WORDS: Final = {
     **dict.fromkeys(("AM", "PM", "A.M.", "P.M."), ("half", ("AM", "PM", "A.M.", "P.M."))),
     **dict.fromkeys(("AD", "BC", "A.D.", "B.C."), ("era", ("AD", "BC", "A.D.", "B.C."))),
 }
-"""What each pattern gives: the place of its word, from 1."""
+"""The field that each word pattern sets to the 1-based position of the matched word."""
 _GREGORIAN: Final = re.compile(r"Y.*|MM|MON.*|RM|D+|W+")
 _INTEGER: Final = re.compile(r"\s*[+-]?[0-9]+", re.ASCII)
 _THOUSANDS: Final = re.compile(r"[0-9]+,[0-9]{3}")
@@ -49,7 +49,7 @@ def _refuse(message: str, detail: str = "") -> NoReturn:
 
 
 class Reading:
-    """The fields of a text. With `exact`, as in JSON paths, it has all of the template and nothing else."""
+    """The fields parsed from a text. With `exact`, as in JSON paths, the text must match the whole template."""
 
     def __init__(self, text: str, template: str, *, exact: bool = False) -> None:
         self.fields: dict[str, int] = {}
@@ -57,7 +57,7 @@ class Reading:
         self._fixed = exact or template[:2] == "FX"
         self._patterns: set[str] = set()
         self._spare = 0
-        """Blanks and separators that were passed beyond those of the template."""
+        """The number of blanks and separators skipped beyond those in the template."""
         self._west = False
         pieces = pieces_of(template)
         self._pass_blanks()
@@ -80,7 +80,7 @@ class Reading:
             self._at += len(found[0])
 
     def _literal(self, piece: Piece) -> None:
-        """A separator stands for one or for nothing; another character for any, of which a passed blank will do."""
+        """Match a literal. A separator matches one or none; another character matches any, even a skipped blank."""
         if self._exact:
             if not piece.quoted and piece.text not in "-./,':; ":
                 _refuse(f'invalid datetime format separator: "{piece.text}"')
@@ -161,7 +161,7 @@ class Reading:
         raise sql_error("22008", f'date/time field value out of range: "{self._text}"')
 
     def _year(self) -> int:
-        """Astronomical: 0 is 1 BC."""
+        """Return the astronomical year, in which 0 is 1 BC."""
         year, century = self.fields.get("year", 0), self.fields.get("CC", 0)
         if century and not (year and self._patterns.isdisjoint(("YY", "Y", "IY", "I"))):
             within = (year % 100 or 100) if year else 100 if self.fields.get("era") in (2, 4) else 1
@@ -171,7 +171,6 @@ class Reading:
         return year + (year < 0)
 
     def days(self) -> int:
-        """The date."""
         get, year = self.fields.get, self._year()
         if get("J"):
             return self.fields["J"] - calendar.EPOCH_JULIAN
@@ -193,7 +192,6 @@ class Reading:
         return calendar.days_of(year, month, day)
 
     def time_us(self) -> int:
-        """The time of day."""
         get = self.fields.get
         seconds = get("SSSS", 0)
         hour, minute = get("HH") or seconds // 3600, get("MI") or seconds // 60 % 60
@@ -209,7 +207,7 @@ class Reading:
         return calendar.round_timestamp(((hour * 60 + minute) * 60 + second) * SECOND_US + micro, precision)
 
     def offset(self) -> int | None:
-        """Seconds east, if the text says them."""
+        """Return the offset in seconds east, if the text has one."""
         if self._patterns.isdisjoint(("TZH", "TZM")):
             return None
         hours, minutes = self.fields.get("TZH", 0), self.fields.get("TZM", 0)
@@ -219,7 +217,6 @@ class Reading:
 
 
 def to_date(text: str, template: str) -> int:
-    """to_date(text, template)."""
     return calendar.checked_date(Reading(text, template).days())
 
 

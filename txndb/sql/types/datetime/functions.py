@@ -130,7 +130,7 @@ def _trunc_in_zone(field: str, stamp_us: int, zone: Zone) -> int:
 
 
 def date_trunc_interval(field: str, span: Interval) -> Interval:
-    """Cut an interval; weeks have no place in one."""
+    """Truncate an interval to a unit. Weeks are not supported."""
     unit = _unit(field)
     months, days, micros = span.months, span.days, span.microseconds
     if unit in _FIXED_STEPS:
@@ -288,7 +288,7 @@ Extract = Callable[[str, int], Decimal | None]
 def of_clock(
     extract: Callable[[str, int], Decimal | None], zoned: bool
 ) -> tuple[Callable[[str, int], float | None], Extract]:
-    """date_part and extract of a time of day, by its own fields; those of a date are not supported."""
+    """Return date_part and extract for a time of day. Date fields are not supported."""
     type_name = "time with time zone" if zoned else "time without time zone"
 
     def field_of(field: str, value: int) -> Decimal | None:
@@ -411,7 +411,7 @@ def make_timestamptz_in(
 
 
 def overlapper(type_oid: int, first_span: bool, second_span: bool) -> Callable[..., bool | None]:
-    """(a, b) OVERLAPS (c, d); the second of each may be how long it lasts. A period includes its beginning only."""
+    """Return the function for (a, b) OVERLAPS (c, d), where b and d may be durations. A period excludes its end."""
     zoned = type_oid == 1184 and (first_span or second_span)
 
     def end_of(ctx: EvalContext | None, start: int | None, end: Any, is_span: bool) -> int | None:
@@ -434,7 +434,7 @@ Period = tuple[int | None, int | None]
 
 
 def _overlap(one: Period, other: Period) -> bool | None:
-    """PostgreSQL's overlaps_timestamp, with its ways around a NULL."""
+    """Port of PostgreSQL's overlaps_timestamp, including its handling of NULLs."""
     first, second = _ordered(one), _ordered(other)
     if first is None or second is None:
         return None
@@ -451,7 +451,7 @@ def _overlap(one: Period, other: Period) -> bool | None:
 
 
 def _ordered(period: Period) -> tuple[int, int | None] | None:
-    """Beginning and end, of which the end may be unknown; None if both are."""
+    """Return a period's start and its possibly unknown end, or None if both are unknown."""
     a, b = period
     if a is None:
         return None if b is None else (b, None)

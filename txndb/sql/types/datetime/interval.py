@@ -48,7 +48,7 @@ def sort_key(value: Interval) -> int:
 
 
 def key_form(value: Interval) -> bytes:
-    """What stands in a key: the span as sixteen bytes, for an int of keys has only eight."""
+    """Return the key encoding: the span in sixteen bytes, because a key's integers have only eight."""
     return (sort_key(value) + (1 << 127)).to_bytes(16, "big")
 
 
@@ -112,7 +112,7 @@ def fields_of(typmod: int) -> str:
 
 
 def _default_unit(typmod: int) -> str:
-    """What a bare number counts: the smallest field of the typmod, seconds without one."""
+    """Return the unit of a bare number: the typmod's smallest field, or seconds without a typmod."""
     mask = _FULL_RANGE if typmod < 0 else typmod >> 16 & _FULL_RANGE
     if mask == _FULL_RANGE:
         return "second"
@@ -120,7 +120,7 @@ def _default_unit(typmod: int) -> str:
 
 
 class _Sum:
-    """Parts added up while a text is read, fractions cascaded."""
+    """Accumulates the parts of an interval during parsing, and cascades fractions to smaller units."""
 
     def __init__(self) -> None:
         self.months = 0
@@ -230,7 +230,7 @@ def _unit_without_number(word: str) -> NoReturn:
 
 
 def _add_compound(parts: _Sum, kind: str, token: str, from_minutes: bool) -> None:
-    """Years and months, or a time. Two numbers are hours and minutes, but for a fraction or MINUTE TO SECOND."""
+    """Add years and months, or a time. Two numbers are hours and minutes, unless a fraction or MINUTE TO SECOND."""
     negative = token[0] == "-"
     body = token.lstrip("+-")
     if kind == "yearmonth":
@@ -338,7 +338,7 @@ def split(value: int, step: int) -> tuple[int, int]:
 
 
 def whole_microseconds(seconds: float) -> int:
-    """Seconds as microseconds; 22008 for what no interval holds."""
+    """Convert seconds to microseconds; raises 22008 if no interval can hold them."""
     micros = seconds * SECOND_US
     if not -_MICROSECONDS_END < micros < _MICROSECONDS_END:
         out_of_range()
@@ -442,7 +442,7 @@ def justify_days(value: Interval) -> Interval:
 
 
 def justify_interval(value: Interval) -> Interval:
-    """Both, with one sign for all three parts."""
+    """Apply both `justify_hours` and `justify_days`, with one sign for all three parts."""
     step = justify_days(justify_hours(justify_days(value) if value.days * value.microseconds > 0 else value))
     months, days, micros = step.months, step.days, step.microseconds
     if months > 0 and (days < 0 or (days == 0 and micros < 0)):

@@ -1,7 +1,7 @@
-"""What a text says of a date, a time and a zone, by the rules of appendix B of PostgreSQL's manual.
+"""Parses a date, time and zone from text, by the rules of appendix B of PostgreSQL's manual.
 
-The text is cut into tokens, and each fills a field once. Which field a bare number fills depends on those that are
-filled already, and on DateStyle's order. 22007: no date at all; 22008: a field is out of range.
+The text is split into tokens, and each fills a field once. Which field a bare number fills depends on the fields that
+are already filled, and on DateStyle's order. Bad syntax raises 22007, and a field out of range 22008.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from txndb.sql.types.zones import Zone, find_zone
 
 OFFSET_SECONDS_END: Final = 16 * 3600
 RELATIVE_DAYS: Final = {"today": 0, "tomorrow": 1, "yesterday": -1}
-"""The special words that a time may stand beside."""
+"""The special words that may be combined with a time."""
 _SPECIAL: Final = frozenset((*RELATIVE_DAYS, "now", "epoch", "infinity", "-infinity"))
 _MONTHS: Final = {"sept": 9} | {n.lower()[:cut]: at for at, n in enumerate(MONTH_NAMES, 1) for cut in (3, 9)}
 _NOISE: Final = re.compile(
@@ -61,7 +61,7 @@ def read_offset(text: str) -> int | None:
 
 
 class Moment:
-    """One text, read. With `clock` only the time of day is wanted, and there may be no date."""
+    """The fields parsed from one text. With `clock`, only the time of day is needed and the date may be missing."""
 
     def __init__(self, text: str, what: str, order: str, *, clock: bool = False) -> None:
         self.days: int | None = None
@@ -133,7 +133,7 @@ class Moment:
             raise sql_error("22009", f'time zone displacement out of range: "{self._text}"')
 
     def _on_joined(self, token: str) -> None:
-        """A date with separators; or, where that cannot be, 040506-08."""
+        """Handle a date with separators or, where no date is possible, a time with an offset such as 040506-08."""
         if self._dated or (self._clock and token.count("-") == 1):
             time, minus, offset = token.partition("-")
             self._on_clock(time)
@@ -149,7 +149,7 @@ class Moment:
             self.bad()
 
     def _on_name(self, token: str) -> None:
-        """A zone's; before the day, a date that begins with its month."""
+        """Handle a zone name or, if the day is not known yet, a date that begins with a month name."""
         if not (self._clock or self._dated or self.special or {"month", "day"} <= self._date.keys()):
             self._on_joined(token)
             return

@@ -123,7 +123,7 @@ def read_time(text: str, what: str, ctx: EvalContext) -> tuple[int, int | None]:
     if moment.zone.fixed is None and moment.days is None:
         if moment.zone.name.lower() in CHANGING:
             return moment.time_us, moment.zone.offset_at(ctx.now_us())
-        moment.bad()  # what the zone's clocks showed then depends on the day
+        moment.bad()  # the zone's offset depends on the date
     local = (moment.days or 0) * DAY_US + moment.time_us
     return moment.time_us, moment.zone.offset_of_local(local)
 

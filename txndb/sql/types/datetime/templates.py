@@ -113,7 +113,7 @@ def _ordinal(number: int, suffix: str) -> str:
 
 
 class _Moment(NamedTuple):
-    """What a template prints: the fields, the day number, and the zone where there is one."""
+    """The values that a template prints: the fields, the day number, and the zone if there is one."""
 
     fields: Fields
     days: int

@@ -1,7 +1,7 @@
-"""Operators that take JSON apart and put it together: `-> ->> #> #>> @> <@ ? ?| ?& || - #-`, jsonb_set and its kin.
+"""JSON access and update operators: `-> ->> #> #>> @> <@ ? ?| ?& || - #-`, jsonb_set and related functions.
 
-JSONB values are read as Python's (`text.load`). Of JSON the user's own text of a part is what comes out, so it is found
-by scanning.
+JSONB values are loaded as Python objects (`text.load`). JSON operators must return the user's original text, so they
+scan the text instead.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def items(text: str) -> Iterator[str]:
 
 
 def opening(text: str) -> str:
-    """The first character: what kind of value it is."""
+    """Return the first non-blank character, which determines the kind of value."""
     return text[_after_blanks(text, 0)]
 
 
@@ -99,7 +99,7 @@ def json_plain(text: str | None) -> str | None:
 
 
 def path_index(step: str) -> int | None:
-    """What a step of a path means in an array."""
+    """Return the array index that a path step denotes, or None."""
     return int(step) if _INDEX.match(step) and len(step) < 12 else None
 
 
@@ -265,7 +265,7 @@ def delete_index(text: str, index: int) -> str:
 
 
 Change = Callable[[Any, Any], Any]
-"""What becomes of a container at the last step of a path."""
+"""Transforms the container at the last step of a path."""
 
 
 def _step_error(position: int, step: str) -> Exception:
@@ -273,7 +273,7 @@ def _step_error(position: int, step: str) -> Exception:
 
 
 def _changed(value: Any, path: Sequence[str | None], change: Change, position: int = 1) -> Any:
-    """A copy in which the container that the path leads to is changed; the same if it leads nowhere."""
+    """Return a copy with the container at the path changed, or the same value if the path does not exist."""
     step, rest = path[0], path[1:]
     if isinstance(step, list):
         raise sql_error("2202E", "wrong number of array subscripts")
@@ -341,7 +341,7 @@ def set_path_lax(
     create: bool | None = True,
     null: str | None = "use_json_null",
 ) -> str | None:
-    """jsonb_set_lax: what a NULL value does is the caller's choice."""
+    """jsonb_set_lax: the argument `null` chooses how a NULL value is treated."""
     if text is None or path is None or create is None:
         return None
     if new is not None:
@@ -387,7 +387,7 @@ def insert_path(text: str, path: list[str | None], new: str, after: bool = False
 
 
 def assign(text: str | None, new: str | None, *steps: str | None) -> str:
-    """`column[a][b]… = value`: what is missing on the way is made."""
+    """Implement `column[a][b]… = value`, creating missing containers along the path."""
     if None in steps:
         raise sql_error("22004", "jsonb subscript in assignment must not be null")
     value = None if text is None else load(text)

@@ -1,7 +1,7 @@
-"""SQL/JSON paths over values: `jsonb_path_query`, `@?` and their kin.
+"""Evaluates SQL/JSON paths: `jsonb_path_query`, `@?` and related functions.
 
-In lax mode arrays are unwrapped and wrapped as a step needs it, and what is not there is nothing; in strict mode it is
-an error. Inside a filter an error of the data means "unknown".
+Lax mode wraps and unwraps arrays as a step requires, and a missing item yields nothing; in strict mode it is an error.
+Inside a filter, a data error means "unknown".
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def _kind(value: Any) -> str:
 
 
 class _Place(NamedTuple):
-    """Of a step: what `@` is, the size of the array that `last` means, and whether what is missing is nothing."""
+    """A step's context: the value of `@`, the array size for `last`, and whether missing items are ignored."""
 
     current: Any
     size: int
@@ -54,13 +54,13 @@ class _Run:
             raise sql_error("22023", '"vars" argument is not an object')
         self.ctx = ctx
         self.objects: dict[int, tuple[int, Any]] = {}
-        """Those that .keyvalue() has taken apart, with their numbers."""
+        """The objects that .keyvalue() has expanded, with their ids."""
         self.lax = mode == "lax"
         self.root = root
         self.variables = variables
 
     def values(self, node: Node, current: Any, size: int = 0) -> Iterator[Any]:
-        """What an expression gives; a condition gives true, false or null."""
+        """Yield the items of an expression. A condition yields true, false or null."""
         kind = node[0]
         if kind == "value":
             yield node[1]
@@ -237,7 +237,7 @@ class _Run:
             return False
 
     def test(self, node: Node, current: Any, size: int) -> bool:
-        """Whether a condition is true or false."""
+        """Evaluate a condition; raises `_Unknown` if it is neither true nor false."""
         match node:
             case ("parens", inner):
                 return self.test(inner, current, size)
@@ -269,7 +269,7 @@ class _Run:
         return self._any(like_regex(one, pattern, flags) if type(one) is str else None for one in ones)
 
     def _both(self, end: bool, left: Node, right: Node, current: Any, size: int) -> bool:
-        """AND stops at false, OR at true; unknown beside that does not matter."""
+        """Evaluate AND or OR. AND stops at false and OR at true, even if the other operand is unknown."""
         unknown = False
         for side in (left, right):
             try:
@@ -282,7 +282,7 @@ class _Run:
         return not end
 
     def _any(self, results: Iterator[bool | None]) -> bool:
-        """Whether one is true; in strict mode none may be unknown."""
+        """Whether any result is true. In strict mode, none may be unknown."""
         unknown = found = False
         for result in results:
             unknown |= result is None
@@ -295,7 +295,7 @@ class _Run:
 
 
 def _of_data(error: SqlError) -> bool:
-    """Whether an error is one that filters and `silent` pass over."""
+    """Whether an error is a data exception, which filters and `silent` suppress."""
     return error.code[:2] == "22"
 
 
@@ -347,7 +347,7 @@ def _run(
     ctx: EvalContext | None,
     any_: bool = False,
 ) -> tuple[list[Any], bool]:
-    """What a path gives, and whether a silenced error ended it. With `any_` one item is enough in lax mode."""
+    """Return a path's items, and whether a suppressed error ended it. With `any_`, lax mode stops at one item."""
     mode, tree = parse(path)
     run = _Run(mode, load(value), load(variables), ctx)
     found = []
@@ -399,5 +399,5 @@ def match(
 
 
 def zoned(function: Callable[..., Any]) -> Callable[..., Any]:
-    """The twin of a function that takes the session's context first."""
+    """Return a variant of the function that takes the session's context first."""
     return lambda ctx, *args: function(*args, ctx=ctx)

@@ -47,7 +47,7 @@ _LITERALS: Final = {"true": True, "false": False, "null": None}
 
 
 class _Parser:
-    """One parse, by recursive descent."""
+    """A recursive-descent parser for one path."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -62,7 +62,7 @@ class _Parser:
             at = found.end()
         self.at = 0
         self.filters = self.brackets = 0
-        """How many are open: `@` and `last` mean something only there."""
+        """The nesting depths of filters and subscripts, outside which `@` and `last` are invalid."""
 
     def fail(self, near: str = "") -> NoReturn:
         if not near and self.at >= len(self.tokens):
@@ -72,7 +72,7 @@ class _Parser:
 
     @property
     def mark(self) -> str:
-        """The token, if it is a sign or a word."""
+        """Return the current token if it is punctuation or a word."""
         if self.at >= len(self.tokens):
             return ""
         kind, text = self.tokens[self.at]
@@ -88,7 +88,7 @@ class _Parser:
             self.fail()
 
     def whole(self) -> Node:
-        """The mode and the path."""
+        """Parse the mode and the path."""
         strict = self.take("strict")
         if not strict:
             self.take("lax")
@@ -108,7 +108,7 @@ class _Parser:
         return left
 
     def predicate(self, node: Node) -> Node:
-        """The node, if it is true or false by itself: a path is not, even if it leads to such a value."""
+        """Return the node if it is a predicate. A path is not one, even if it leads to a boolean."""
         if _bare(node)[0] not in _PREDICATES:
             self.fail()
         return node

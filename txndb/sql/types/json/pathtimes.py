@@ -24,7 +24,7 @@ _ISO: Final = (
 
 
 class When(NamedTuple):
-    """A date, a time of day and an offset in seconds east, as far as there are."""
+    """A date, a time of day and an offset in seconds east, each of which may be missing."""
 
     days: int | None
     time_us: int | None
@@ -46,7 +46,7 @@ class When(NamedTuple):
 
 
 def read(text: str, template: str | None) -> When:
-    """Without a template, by ISO 8601."""
+    """Parse a string by the template, or as ISO 8601 without one."""
     if template is None:
         for usual in _ISO:
             with suppress(SqlError):
@@ -62,7 +62,7 @@ def read(text: str, template: str | None) -> When:
 
 
 def order_keys(a: When, b: When, ctx: EvalContext | None) -> list[tuple[int, int]] | None:
-    """What the two compare by; None if one has a date and the other none. `ctx` gives a zone that one lacks."""
+    """Return comparison keys for both values, or None if only one has a date. `ctx` supplies a missing zone."""
     if (a.days is None) != (b.days is None):
         return None
     keys = []

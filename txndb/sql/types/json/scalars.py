@@ -1,4 +1,4 @@
-"""JSONB numbers and booleans as SQL's."""
+"""Casts from JSONB numbers and booleans to SQL types."""
 
 from __future__ import annotations
 

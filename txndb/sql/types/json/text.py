@@ -1,10 +1,10 @@
-"""Text of JSON and JSONB, both ways, and the order of JSONB.
+"""Parsing and printing of JSON and JSONB, and the order of JSONB.
 
-A value of either type is a str. That of JSON is what the user wrote. That of JSONB is PostgreSQL's one form of it: keys
-by length, then by bytes, the last of equal ones; numbers without exponents; one blank behind commas and colons. Equal
-numbers may be written differently (1.0 and 1.00), so JSONB compares by `order_key`.
+A value of either type is a str. JSON is the user's text. JSONB is PostgreSQL's canonical form: keys sorted by length,
+then by bytes, the last duplicate winning; numbers without exponents; one blank after commas and colons. Equal numbers
+may be written differently (1.0 and 1.00), so JSONB compares by `order_key`.
 
-`load` gives dicts, lists, strs, ints, Decimals, bools and None, which nobody may change: they are kept.
+`load` returns dicts, lists, strs, ints, Decimals, bools and None. They are cached, so callers must not change them.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from txndb.errors import sql_error
 from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
 
 KEPT_CHARACTERS_MAX: Final = 10_000
-"""Shorter values are remembered as they were read."""
+"""The parsed form of shorter values is cached."""
 _ZERO_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
 
 
@@ -50,7 +50,7 @@ def _invalid(text: str) -> NoReturn:
 
 
 def check(text: str) -> str:
-    """A JSON value's text, which stays as it is."""
+    """Validate a JSON text, and return it unchanged."""
     try:
         _check(text)
     except ValueError:
@@ -86,7 +86,7 @@ def _check_escapes(text: str, made: str) -> None:
 
 
 def load(text: str) -> Any:
-    """What a JSONB text says."""
+    """Parse a JSONB text into Python objects."""
     return _kept(text) if len(text) < KEPT_CHARACTERS_MAX else _load(text)
 
 
@@ -139,7 +139,7 @@ def _indented(value: Any, line: str) -> str:
 
 
 def order_key(text: str) -> tuple[Any, ...]:
-    """What JSONB values are ordered, grouped and hashed by."""
+    """Return the key by which JSONB values are ordered, grouped and hashed."""
     value = load(text)
     if type(value) in (dict, list):
         return _order(value)
@@ -162,7 +162,7 @@ def _order(value: Any) -> tuple[Any, ...]:
 
 
 def key_form(text: str) -> bytes:
-    """What stands in a key: elements that end by themselves, in the order of `order_key`."""
+    """Return the key encoding: self-delimiting elements that sort like `order_key`."""
     parts: list[bytes] = []
     _write_key(order_key(text), parts)
     return b"".join(parts)

@@ -1,1 +1,1 @@
-"""Values made of values: arrays and records."""
+"""Container types: arrays, records, ranges and multiranges."""

@@ -100,7 +100,7 @@ def _element(token: re.Match[str], parse_element: Callable[[str], Any]) -> Any:
 
 
 def _without_blanks(raw: str) -> str:
-    """Without the blanks behind it, of which one that is escaped stays."""
+    """Strip trailing blanks, except an escaped one."""
     cut = raw.rstrip(_BLANKS)
     escaped = (len(cut) - len(cut.rstrip("\\"))) % 2 and len(cut) < len(raw)
     return raw[: len(cut) + 1] if escaped else cut

@@ -37,7 +37,7 @@ def make(values: Iterable[str]) -> str:
 
 
 def of(*values: str | None) -> str | None:
-    """int4multirange(range, …) and its kin."""
+    """Implement int4multirange(range, …) and the other multirange constructors."""
     if values == (None,):
         return None
     if None in values:
@@ -46,7 +46,7 @@ def of(*values: str | None) -> str | None:
 
 
 def parse(text: str, parse_range: Callable[[str], str]) -> str:
-    """A literal."""
+    """Parse a multirange literal."""
     if not _LITERAL.fullmatch(text.strip(BLANKS)):
         raise sql_error("22P02", f'malformed multirange literal: "{text}"')
     return make(map(parse_range, re.findall(_MEMBER, text, _FLAGS)))
@@ -61,7 +61,7 @@ def key_form(value: str) -> bytes:
 
 
 def hull(value: str) -> str:
-    """The least range that holds it."""
+    """Return the smallest range that contains the multirange."""
     found = members(value) or [EMPTY]
     return ranges.merge(found[0], found[-1])
 

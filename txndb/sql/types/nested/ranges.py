@@ -23,7 +23,7 @@ _DISCRETE: Final = {
     3926: (-(2**63), 2**63 - 1, "bigint out of range"),
     3912: (-(2**31) + 1, 2**31 - 2, "date out of range"),
 }
-"""Ranges of whole numbers: the least and greatest, and what is said beyond."""
+"""The discrete range types, with their least and greatest values and the error message for exceeding them."""
 _BOUND: Final = re.compile(r'(?:[^\\",()\[\]]|\\.|"(?:[^"\\]|\\.|"")*")*', re.DOTALL)
 _NEEDS_QUOTES: Final = re.compile(r'[\s"\\(),\[\]]')
 
@@ -66,7 +66,7 @@ def _comparable(bound: Any) -> Any:
 
 
 def make(oid: int, lower: Any, upper: Any, lower_included: bool, upper_included: bool) -> str:
-    """The value of these bounds."""
+    """Return the range value with these bounds."""
     lower, upper = _comparable(lower), _comparable(upper)
     if lower is not None and upper is not None and lower > upper:
         raise sql_error("22000", "range lower bound must be less than or equal to range upper bound")
@@ -185,13 +185,13 @@ def _high_key(found: Range) -> tuple[Any, ...]:
 
 
 def order_key(value: str) -> tuple[Any, ...]:
-    """What ranges are ordered, grouped and hashed by."""
+    """Return the key by which ranges are ordered, grouped and hashed."""
     found = parts(value)
     return () if found is None else (_low_key(found), _high_key(found))
 
 
 def key_form(value: str) -> bytes:
-    """What stands in a key: the same, element by element; every bound as a decimal."""
+    """Return the key encoding, which sorts like `order_key` and stores every bound as a decimal."""
     written = b""
     for side in order_key(value):
         written += encode_int(side[0])
@@ -263,7 +263,7 @@ def adjacent(a: str, b: str) -> bool:
 
 
 def _of(low: Range, high: Range) -> str:
-    """The lower bound of one and the upper of another."""
+    """Return the range from the lower bound of `low` to the upper bound of `high`."""
     return make(0, low.lower, high.upper, low.lower_included, high.upper_included)
 
 

@@ -28,7 +28,7 @@ class Record(tuple[Any, ...]):
 
 
 def _record(types: tuple[SqlType, ...], values: tuple[Any, ...], names: tuple[str, ...] = ()) -> Record:
-    """A record that was pickled."""
+    """Rebuild a pickled record."""
     return record_class(types, names)(values)
 
 
@@ -95,7 +95,7 @@ def split_record(text: str, count: int) -> list[str | None]:
         if number and rest[at] != ",":
             raise malformed("Too few columns.")
         found = _FIELD.match(rest, at + bool(number))
-        assert found is not None  # it matches nothing, too
+        assert found is not None  # the pattern also matches the empty string
         at = found.end()
         if rest[at : at + 1] not in (",", ")"):
             raise malformed("Unexpected end of input.")

@@ -48,7 +48,7 @@ PLAIN_BITS: Final = 20_000
 _SCALED: Final = Context(
     prec=2 * _EXACT.prec, rounding=ROUND_HALF_UP, Emin=-999_999, Emax=999_999, traps=[DivisionByZero]
 )
-"""For results on the way, which may be longer than what the format holds."""
+"""The context for intermediate results, which may exceed the NUMERIC format."""
 wide_add: Final = _SCALED.add
 wide_subtract: Final = _SCALED.subtract
 wide_multiply: Final = _SCALED.multiply
@@ -156,7 +156,7 @@ def numeric_precision_scale(typmod: int) -> tuple[int, int]:
 
 
 def greatest_common(a: Decimal, b: Decimal) -> Decimal:
-    """gcd, of the digits behind the point too."""
+    """Return the greatest common divisor, also of values with a fraction."""
     if not (a.is_finite() and b.is_finite()):
         return NAN
     scale = max(scale_of(a), scale_of(b))
@@ -169,7 +169,7 @@ def greatest_common(a: Decimal, b: Decimal) -> Decimal:
 
 
 def least_common(a: Decimal, b: Decimal) -> Decimal:
-    """lcm."""
+    """Return the least common multiple."""
     common = greatest_common(a, b)
     if common.is_nan() or not common:
         return common
@@ -222,7 +222,7 @@ def multiply(a: Decimal, b: Decimal) -> Decimal:
 
 
 def product(first: int, end: int) -> Decimal:
-    """first * … * (end - 1), in halves of like sizes, which multiply fastest."""
+    """Compute first * … * (end - 1) by halves, because factors of similar size multiply fastest."""
     if end - first < 8:
         return Decimal(math.prod(range(first, end)))
     middle = (first + end) // 2
@@ -266,7 +266,7 @@ def quotient(a: Decimal, b: Decimal, scale: int) -> Decimal:
 
 
 def wide_quotient(a: Decimal, b: Decimal, scale: int) -> Decimal:
-    """As `quotient`, of a value on the way."""
+    """Like `quotient`, for an intermediate result that may exceed the NUMERIC format."""
     # One more digit, truncated, decides the rounding exactly.
     result = _SCALED.divide_int(a.scaleb(scale + 1, _SCALED), b)
     return _quantize(result.scaleb(-scale - 1, _SCALED), quantum(scale), ROUND_HALF_UP, _SCALED)
@@ -456,9 +456,9 @@ def square_root(value: Decimal, scale: int) -> Decimal:
 
 
 def _root(value: Decimal, digits: int) -> Decimal:
-    """The square root to about so many digits. libmpdec's own takes quadratic time, so long ones are Heron's."""
+    """Compute the square root to about `digits` digits. Long roots use Heron's method, as libmpdec is quadratic."""
     context = Context(prec=digits, rounding=ROUND_HALF_UP, Emin=-999_999, Emax=999_999)
-    value = context.plus(value)  # longer ones make the division slow for nothing
+    value = context.plus(value)  # more digits would only slow the division
     if digits <= 2000 or not value:
         return value.sqrt(context)
     guess = _root(value, digits // 2 + 4)
@@ -474,7 +474,7 @@ def from_digits(digits: int, scale: int) -> Decimal:
 
 
 def _of_int(number: int) -> Decimal:
-    """As Decimal() does, which takes quadratic time: long ones are put together of halves."""
+    """Convert an int to a Decimal. Long numbers are converted by halves, because Decimal() is quadratic."""
     half = number.bit_length() // 2
     if half < PLAIN_BITS:
         return Decimal(number)
@@ -483,7 +483,7 @@ def _of_int(number: int) -> Decimal:
 
 
 def _to_int(number: Decimal) -> int:
-    """As int() does with a whole number that is not negative, by halves for the same reason."""
+    """Convert a non-negative whole Decimal to an int by halves, because int() is quadratic."""
     half = number.adjusted() // 2
     if 3 * half < PLAIN_BITS or not number:
         return int(number)

@@ -21,11 +21,9 @@ _BITS_PER_DIGIT: Final = math.log2(10)
 def ln(value: Decimal, context: Context) -> Decimal:
     """The natural logarithm of a positive number to the context's precision."""
     rest = context.subtract(value, Decimal(1))
-    near = (
-        -rest.adjusted() if rest else context.prec
-    )  # so many digits of the result's are zeros after the point
+    near = -rest.adjusted() if rest else context.prec  # the number of leading zeros after the result's point
     if context.prec <= SHORT_DIGITS or near > context.prec // 2:
-        if rest and near > context.prec // 2:  # two terms of the series are all of it
+        if rest and near > context.prec // 2:  # two terms of the series are enough
             return context.subtract(rest, context.divide(context.multiply(rest, rest), Decimal(2)))
         return value.ln(context)
     exponent = value.adjusted() if near <= 1 else 0

@@ -25,7 +25,7 @@ from txndb.sql.types.numeric.decimals import (
 _GUARD_DIGITS: Final = 12
 _LOG10_E: Final = 0.434294481903252
 _EXPONENT_END: Final = 6000
-"""exp() of more is an overflow, of less than its negative 0."""
+"""exp() overflows above this exponent, and is 0 below its negative."""
 _INTEGER_EXPONENT_END: Final = 2**31
 
 
@@ -122,7 +122,7 @@ def exp(value: Decimal) -> Decimal:
 
 
 def _beyond(exponent: Decimal, scale: int) -> Decimal:
-    """e to a power that numeric.c does not compute: too large, or nothing."""
+    """Handle a power of e that numeric.c does not compute, because it overflows or underflows to zero."""
     if exponent > 0:
         decimals.overflow()
     return decimals.round_to(ZERO, scale)
@@ -161,7 +161,6 @@ def log10(value: Decimal) -> Decimal:
 
 
 def log(base: Decimal, value: Decimal) -> Decimal:
-    """log(base, value)."""
     if base.is_nan() or value.is_nan():
         return NAN
     for argument in (base, value):
@@ -195,7 +194,7 @@ def power(base: Decimal, exponent: Decimal) -> Decimal:
     if not base:
         return decimals.round_to(ZERO, SIGNIFICANT_DIGITS_MIN)
     magnitude = base.copy_abs()
-    # To as few digits as numeric.c has here, which the scale of the result shows.
+    # Use the same low precision as numeric.c, because it affects the scale of the result.
     rough_scale = max(8 - _ln_weight(magnitude), 0)
     rough = decimals.round_to(longmath.ln(magnitude, _precise(rough_scale + 8)), rough_scale)
     logarithm = decimals.wide_multiply(rough, exponent)

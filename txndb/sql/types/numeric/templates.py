@@ -95,7 +95,7 @@ def real_to_char(value: float, template: str) -> str:
 
 
 def number_to_char(value: Decimal | float | int, template: str, digits: int = _FLOAT_DIGITS) -> str:
-    """to_char(number, template); of a float `digits` are shown at most."""
+    """Implement to_char(number, template). A float shows at most `digits` digits."""
     parsed = _parse(template)
     if isinstance(value, float) and isfinite(value) and "EEEE" in parsed.marks:
         return _with_exponent(f"{value:.{parsed.after}e}", parsed)
@@ -113,7 +113,7 @@ def number_to_char(value: Decimal | float | int, template: str, digits: int = _F
 
 
 def _rounded(value: float, parsed: _Template, digits: int) -> Decimal:
-    """A float to the template's places, as binary: 2.5 is a tie, which goes to the even digit, 1.005 is below one."""
+    """Round a float's binary value to the template: 2.5 is a tie and goes to even, while 1.005 is below a tie."""
     if not isfinite(value) or "EEEE" in parsed.marks:
         return decimals.from_float(value)
     shifted = value * float(f"1e{parsed.shift}")  # infinite where 10.0 ** shift would raise
@@ -126,7 +126,7 @@ def _power_of_ten(exponent: int) -> Decimal:
 
 
 def _roman(number: Decimal, fill: bool, lower: bool) -> str:
-    # Looked at first: an integer of 131,072 digits takes seconds to make.
+    # Check the size first, because building an integer of 131,072 digits takes seconds.
     value = int(decimals.round_integer(number)) if number.is_finite() and 0 <= number < 4000 else 0
     if not 1 <= value <= 3999:
         return "#" * _ROMAN_WIDTH
@@ -284,7 +284,7 @@ def to_number(text: str, template: str) -> Decimal | None:
 
 
 class _Reader:
-    """A text under a template: what was read of it so far."""
+    """The state of to_number while it reads a text by a template."""
 
     def __init__(self, text: str, parsed: _Template) -> None:
         self.text = text
@@ -296,7 +296,7 @@ class _Reader:
         """Whether the sign stands right beside the digits."""
 
     def take(self, kind: str, literal: str) -> None:
-        """What a piece of the template stands for."""
+        """Consume the input for one piece of the template."""
         if kind in ("digit", "."):
             self._digit()
         elif kind == ",":
@@ -316,7 +316,7 @@ class _Reader:
             self._skip(1)
 
     def _skip(self, count: int) -> None:
-        """Pass characters that say nothing of the number."""
+        """Skip characters that are not part of the number."""
         while count and self.at < len(self.text) and self.text[self.at] not in "0123456789.,+-":
             self.at, count = self.at + 1, count - 1
 

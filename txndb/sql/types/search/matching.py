@@ -1,4 +1,4 @@
-"""Whether a document meets a query, and how well: @@, ts_rank and ts_rank_cd, with PostgreSQL's formulas."""
+"""Matching and ranking of documents against queries: @@, ts_rank and ts_rank_cd, with PostgreSQL's formulas."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _weighing(places: Places, lexeme: Lexeme) -> list[int]:
 
 
 class _Ends(NamedTuple):
-    """Where matches of a part of a phrase end, or with `others` where none does; they begin `width` before."""
+    """The end positions of a subphrase's matches (with `others`, of its non-matches). Each spans `width`."""
 
     positions: frozenset[int] = frozenset()
     others: bool = False
@@ -38,7 +38,7 @@ class _Ends(NamedTuple):
 
 
 def _ends(vector: Vector, query: Query) -> _Ends | None:
-    """None: not known, for a lexeme has no positions."""
+    """Return where the query's matches end, or None if that is unknown because a lexeme has no positions."""
     assert query is not None
     if isinstance(query, Lexeme):
         found = [vector[text] for text in _named(vector, query)]
@@ -83,7 +83,7 @@ def matches(vector: str, query: str) -> bool:
 
 
 def needed(query: Query) -> list[list[str]]:
-    """Alternatives: a document that meets the query has all lexemes of one."""
+    """Return alternative sets of lexemes. A matching document contains all lexemes of at least one set."""
     if query is None:
         return []
     if isinstance(query, Lexeme) or query.sign == "!":
@@ -129,7 +129,7 @@ def _normalized(rank: float, vector: Vector, method: int, base: float) -> float:
 
 
 def _by_frequency(found: list[list[Places]], weights: list[float]) -> float:
-    """The n-th occurrence counts by 1/n², the heaviest fully."""
+    """Rank by frequency: the n-th occurrence counts 1/n², and the one with the highest weight counts fully."""
     total = 0.0
     for places in (places for entries in found for places in entries):
         each, part = [weights[weight] for weight in places.values() or (0,)], 0.0
@@ -143,7 +143,7 @@ def _by_frequency(found: list[list[Places]], weights: list[float]) -> float:
 
 
 def _by_distance(found: list[list[Places]], weights: list[float]) -> float:
-    """Each pair of different lexemes counts, the nearer the more."""
+    """Rank by proximity: each pair of different lexemes counts, and closer pairs count more."""
     total, nowhere = None, {POSITION_MAX: 0}
     for earlier, later in combinations(filter(None, found), 2):
         for places in later:
@@ -176,7 +176,7 @@ Hit = tuple[int, int, str]
 
 
 def _covers(hits: list[Hit], query: Query) -> Iterator[list[Hit]]:
-    """The shortest runs that meet the query."""
+    """Yield the covers, which are the shortest runs of hits that match the query."""
 
     def reach(indexes: range) -> int | None:
         part: Vector = {}

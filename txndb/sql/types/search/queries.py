@@ -14,7 +14,7 @@ from txndb.sql.types.search.vectors import POSITION_MAX, QUOTED, WEIGHTS, quoted
 
 
 class Lexeme(NamedTuple):
-    """`weights`: a bit for each that it may have; 0 for any."""
+    """A query operand. `weights` has a bit for each allowed weight; 0 allows any."""
 
     text: str
     weights: int = 0
@@ -22,7 +22,7 @@ class Lexeme(NamedTuple):
 
 
 class Joined(NamedTuple):
-    """`sign` is ! (of `right` alone), &, | or <, which has a `distance`."""
+    """A query operator. `sign` is ! (applied to `right`), &, |, or < with a `distance`."""
 
     sign: str
     left: Query
@@ -31,7 +31,7 @@ class Joined(NamedTuple):
 
 
 Query = Lexeme | Joined | None
-"""None: nothing, or the place of a stop word."""
+"""None is the empty query, or a removed stop word."""
 
 _LEVELS: Final = {"|": 1, "&": 2, "<": 3, "!": 4}
 _CODES: Final = " !&|<"
@@ -89,7 +89,7 @@ class _Parser:
 
 
 def parse(text: str, operand: Callable[[Lexeme], Query] = lambda lexeme: lexeme) -> Query:
-    """`operand` gives what stands for each one that is written."""
+    """Parse a query. `operand` converts each written operand to a subquery."""
     return _Parser(text, operand).whole() if text.strip() else None
 
 
@@ -97,7 +97,7 @@ load: Final = lru_cache(maxsize=256)(parse)
 
 
 def _without_gaps(query: Query) -> tuple[Query, int, int]:
-    """Without stop words; and by how many places they had made it longer at the left, and at the right."""
+    """Remove stop words, and return the query with the widths that they added on its left and right."""
     if not isinstance(query, Joined):
         return query, 0, 0
     (left, before, between), (right, more, after) = _without_gaps(query.left), _without_gaps(query.right)
@@ -134,7 +134,7 @@ def _text(query: Query, outer: float, exact: bool) -> str:
 
 
 def make(query: Query) -> str:
-    """The value."""
+    """Return the TSQUERY value of a query tree."""
     return _text(_without_gaps(query)[0], 0, True)
 
 
@@ -152,7 +152,7 @@ def nodes(query: Query) -> Iterator[Lexeme | Joined]:
 
 
 def order_key(value: str) -> bytes:
-    """As in PostgreSQL the smaller comes first, and the order means nothing else."""
+    """Return the sort key. As in PostgreSQL, smaller queries come first, and the order has no other meaning."""
     found = list(nodes(load(value)))
     size = sum(len(one.text.encode()) + 1 for one in found if isinstance(one, Lexeme))
     return struct.pack("!II", len(found), size) + value.encode()

@@ -58,7 +58,7 @@ def _entries(text: str) -> Iterator[tuple[str, Places]]:
 
 @lru_cache(maxsize=16)
 def load(value: str) -> Vector:
-    """What a value says, which nobody may change."""
+    """Parse a TSVECTOR value. Callers must not change the result."""
     return dict(_entries(value))
 
 
@@ -87,7 +87,7 @@ def canonical(text: str) -> str:
 
 
 def order_key(value: str) -> bytes:
-    """As in PostgreSQL the smaller comes first, and the order means nothing else."""
+    """Return the sort key. As in PostgreSQL, smaller vectors come first, and the order has no other meaning."""
     vector, size = load(value), 0
     for lexeme, places in vector.items():
         size += 4 + len(lexeme.encode())
@@ -96,7 +96,7 @@ def order_key(value: str) -> bytes:
 
 
 def encode(value: str) -> bytes:
-    """The count; then each lexeme ended by a zero, the count of its places, and those with the weight on top."""
+    """Encode the count, then each zero-terminated lexeme, its position count, and its positions with weights."""
     vector = load(value)
     return len(vector).to_bytes(4) + b"".join(
         lexeme.encode()

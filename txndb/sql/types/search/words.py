@@ -1,4 +1,4 @@
-"""From texts to lexemes, by the configurations simple and english. What comes out is stored, in indexes too."""
+"""Turns text into lexemes, by the configurations simple and english. The output is stored, also in indexes."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def _split(text: str) -> list[regex.Match[str]]:
 
 
 def configuration(name: str) -> int:
-    """The oid of a name."""
+    """Return the oid of a text search configuration."""
     for oid, known in CONFIGURATIONS.items():
         if name.lower().removeprefix("pg_catalog.") in (known, str(oid)):
             return oid
@@ -80,7 +80,7 @@ def _english(word: str) -> str:
 
 
 def _lexemes(oid: int, text: str) -> Iterator[str]:
-    """One a position; "" for a stop word. Words with hyphens and URLs come whole, then in parts."""
+    """Yield one lexeme per position, or "" for a stop word. Hyphenated words and URLs come whole, then in parts."""
     if len(text) > CHARACTERS_MAX:
         raise sql_error("54000", f"a text to be searched has at most {CHARACTERS_MAX} characters")
     stem = _english if configuration(str(oid)) == ENGLISH else str
@@ -96,7 +96,7 @@ def _lexemes(oid: int, text: str) -> Iterator[str]:
 
 
 def to_vector(oid: int, *texts: str) -> str:
-    """to_tsvector. No phrase goes from one text into the next."""
+    """Implement to_tsvector. A phrase cannot span two of the texts."""
     entries, first = [], 1
     for text in texts:
         found = list(_lexemes(oid, text))
@@ -135,7 +135,7 @@ _OR: Final = re.compile(r"[\s!&|()<]*+or(?=[^\w-]\s*+\S)", re.IGNORECASE)
 
 
 def web_query(oid: int, text: str) -> str:
-    """websearch_to_tsquery: words, "phrases", or, -not. No text is an error."""
+    """Implement websearch_to_tsquery: words, "phrases", or, -not. It never raises a syntax error."""
     alternatives: list[list[Query]] = [[]]
     at = 0
     while at < len(text) and (found := _SEARCHED.match(text, at)):

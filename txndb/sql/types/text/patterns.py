@@ -22,7 +22,7 @@ Run = list[str | None]
 
 @lru_cache(maxsize=1024)
 def like_matcher(pattern: str, escape: str = "\\") -> Matcher:
-    """The test a LIKE pattern stands for."""
+    """Return a function that tests a text against a LIKE pattern."""
     if _ends_escaping(pattern, escape):
         return _unfinished(like_matcher(pattern[:-1] + "_%", escape))
     first, *middle = _runs(pattern, escape)

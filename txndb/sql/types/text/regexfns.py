@@ -1,4 +1,4 @@
-"""The functions on regular expressions: regexp_replace, regexp_match, regexp_split_to_array and their kin."""
+"""Regular expression functions: regexp_replace, regexp_match, regexp_split_to_array and others."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ def regexp_substr(
 
 
 def regexp_split_to_array(value: str, pattern: str, flags: str = "") -> list[str]:
-    """What is between the matches; empty matches at the ends and right after another part nothing."""
+    """Split at the matches. Empty matches at either end or right after another match do not split."""
     _not_global("regexp_split_to_array", flags)
     parts, last = [], 0
     for found in find_all(value, pattern, flags):

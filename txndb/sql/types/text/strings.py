@@ -17,7 +17,7 @@ INT4_MAX: Final = 2**31 - 1
 
 
 def too_long() -> NoReturn:
-    """The error of a text or byte string that would take a good part of a node's memory."""
+    """Raise the error for a text or byte string that would use too much of a node's memory."""
     raise sql_error("54000", "requested length too large")
 
 
