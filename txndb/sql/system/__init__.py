@@ -1,8 +1,8 @@
-"""pg_catalog and information_schema: virtual tables and functions that describe the catalogue as PostgreSQL 15 does.
+"""pg_catalog and information_schema: virtual tables and functions that describe the catalog as PostgreSQL 15 does.
 
 Clients (psql, drivers, object mappers) ask these relations what exists. Every relation PostgreSQL 15 has is here with
 its columns; those about what is not supported are empty. Nothing is read from storage: rows come from the
-statement's catalogue and the session.
+statement's catalog and the session.
 
 Invariants
 1. Oids of types, system relations and operator classes are PostgreSQL's; those of stored objects are their ids.
@@ -116,7 +116,7 @@ _SESSION_MAKERS: Final[dict[str, Maker]] = {
 
 
 def system_schemas() -> VirtualSchemas:
-    """The registry of a node: every system relation and catalogue function."""
+    """Return a node's registry of all system relations and catalog functions."""
     tables, functions, names = _built_in()
     registry = VirtualSchemas(tables, functions)
     registry.names = names
@@ -125,7 +125,7 @@ def system_schemas() -> VirtualSchemas:
 
 @cache
 def _built_in() -> tuple[list[VirtualTable], list[CatalogFunction], BuiltinNames]:
-    """What all nodes of a process have in common: nothing of it changes."""
+    """Return the immutable tables and functions that all nodes of a process share."""
     functions = catalog_functions()
     builtins = Builtins(Function(0, f.name, f.arg_oids, f.result_oid, "f", f.strict, "s") for f in functions)
     makers = {

@@ -1,4 +1,4 @@
-"""The views of what all sessions of the cluster do: pg_stat_activity, pg_locks, pg_stat_progress_create_index."""
+"""Views of the cluster's session activity: pg_stat_activity, pg_locks, pg_stat_progress_create_index."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ def _may_watch(view: View, one: SessionState) -> bool:
 
 
 def pg_stat_activity(view: View) -> Iterator[Row]:
-    """Sessions."""
     blocking = view.info.survey.blocking()
     for one in view.info.survey.sessions:
         known = _who(one) | {
@@ -58,7 +57,7 @@ def pg_stat_activity(view: View) -> Iterator[Row]:
 
 
 def pg_locks(view: View) -> Iterator[Row]:
-    """Advisory locks, the tables in which a transaction has locks, and the rows that it waits for."""
+    """List advisory locks, the tables in which each transaction holds locks, and the rows that it waits for."""
     survey = view.info.survey
     for one in survey.sessions:
         yield from (_advisory(one, held, granted=True) for held in one.advisory)
@@ -89,7 +88,7 @@ def _holder(one: SessionState) -> dict[str, object]:
 
 
 def _advisory(one: SessionState, lock: AdvisoryLock, *, granted: bool) -> Row:
-    """Its name is the count of its numbers, then the database and each number in eight bytes."""
+    """Build an advisory lock's row. Its name is the key count, then the database and each key in eight bytes."""
     name, shared = lock
     return _holder(one) | {
         "locktype": "advisory",
@@ -102,7 +101,6 @@ def _advisory(one: SessionState, lock: AdvisoryLock, *, granted: bool) -> Row:
 
 
 def pg_stat_progress_create_index(view: View) -> Iterator[Row]:
-    """Indexes that are built concurrently."""
     for one in view.info.survey.sessions:
         if one.progress is not None and _may_watch(view, one):
             yield _who(one) | {
@@ -116,7 +114,7 @@ def pg_stat_progress_create_index(view: View) -> Iterator[Row]:
 
 
 def pg_stat_progress_basebackup(view: View) -> Iterator[Row]:
-    """Backups that are written, restored or verified."""
+    """List the backups that are being written, restored or verified."""
     for one in view.info.survey.sessions:
         if one.copying is not None and _may_watch(view, one):
             yield {

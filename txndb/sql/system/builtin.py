@@ -39,7 +39,7 @@ _FIRST_OPERATOR: Final = 14000
 _FIRST_CAST: Final = 14000
 _CSTRING: Final = 2275
 _INTERNAL: Final = 2281
-"""The type of what is not SQL's; pg_type does not have it."""
+"""The oid of the pseudo-type `internal`, which pg_type does not list."""
 
 # oid, name, operator family, type, name of the family
 OPERATOR_CLASSES: Final = (
@@ -74,7 +74,7 @@ OPERATOR_CLASS_BY_TYPE: Final = {type_oid: oid for oid, _, _, type_oid, _ in OPE
 
 
 class TypeFacts(msgspec.Struct, frozen=True):
-    """What pg_type tells of a type beyond what the type system itself needs."""
+    """The pg_type columns that the type system itself does not need."""
 
     oid: int
     name: str
@@ -92,7 +92,7 @@ class TypeFacts(msgspec.Struct, frozen=True):
 
 
 class _Types(dict[int, TypeFacts]):
-    """Types by oid; all enumerated types are alike, and so are their arrays."""
+    """Type facts by oid. All enum types have the same facts, and so do their arrays."""
 
     def __missing__(self, oid: int) -> TypeFacts:
         if oid < USER_TYPES:
@@ -106,7 +106,6 @@ class _Types(dict[int, TypeFacts]):
 
 @lru_cache(maxsize=1)
 def read_types() -> dict[int, TypeFacts]:
-    """The types by oid."""
     found = _Types()
     for line in _TYPES.read_text("utf-8").splitlines():
         if line.startswith("#"):
@@ -157,7 +156,7 @@ def _registered_functions() -> Iterator[Function]:
 
 
 def _type_functions() -> Iterator[Function]:
-    """Input, output, receive and send functions; one of each name."""
+    """Yield the types' input, output, receive and send functions, once per name."""
     internal = (_INTERNAL,)
     for facts in read_types().values():
         own = (facts.oid,)
@@ -196,7 +195,7 @@ def number_functions(more: Iterable[Function] = ()) -> tuple[Function, ...]:
 
 
 class Builtins:
-    """The catalogues of what is built in, over one numbered list of functions."""
+    """Produces the system catalogs of built-in objects from one numbered list of functions."""
 
     def __init__(self, more: Iterable[Function] = ()) -> None:
         self.functions = number_functions(more)
@@ -211,7 +210,6 @@ class Builtins:
         return found[0].oid if found else 0
 
     def pg_proc(self) -> Iterator[Row]:
-        """Functions."""
         for f in self.functions:
             yield {
                 "oid": f.oid,
@@ -234,13 +232,12 @@ class Builtins:
             }
 
     def pg_aggregate(self, view: View) -> Iterator[Row]:
-        """Aggregates; their state is not SQL's."""
+        """List the built-in aggregates, whose state has no SQL type."""
         for f in self.functions:
             if f.kind == "a":
                 yield {"aggfnoid": f.oid, "aggkind": "n", "aggfinalmodify": "r", "aggmfinalmodify": "r"}
 
     def pg_type(self, view: View) -> Iterator[Row]:
-        """Types."""
         facts = read_types()
         for sql_type in all_types():
             f = facts[sql_type.oid]
@@ -337,7 +334,7 @@ class Builtins:
         }
 
     def _enum_row(self, stored: TypeDesc, *, array: bool = False) -> Row:
-        """An enumerated type, or that of its arrays."""
+        """Return the pg_type row of an enum type or of its array type."""
         word = "array" if array else "enum"
         return {
             "oid": stored.oid + array,
@@ -365,7 +362,6 @@ class Builtins:
 
 
 def pg_range(view: View) -> Iterator[Row]:
-    """Range types."""
     for several, oid in MULTIRANGES.items():
         element = RANGE_ELEMENTS[oid]
         yield {
@@ -378,7 +374,6 @@ def pg_range(view: View) -> Iterator[Row]:
 
 
 def pg_enum(view: View) -> Iterator[Row]:
-    """The labels of enumerated types."""
     for stored in view.catalog.types(view.info.database_id):
         for at, label in enumerate(stored.labels, 1):
             yield {
@@ -390,7 +385,6 @@ def pg_enum(view: View) -> Iterator[Row]:
 
 
 def pg_operator(view: View) -> Iterator[Row]:
-    """Operators."""
     rows = [(name, row.args, row.result.oid) for name, overloads in OPERATORS.items() for row in overloads]
     for at, (name, args, result) in enumerate(sorted(rows)):
         yield {
@@ -406,7 +400,6 @@ def pg_operator(view: View) -> Iterator[Row]:
 
 
 def pg_cast(view: View) -> Iterator[Row]:
-    """Casts."""
     for at, (source, target, context, changes) in enumerate(sorted(all_casts())):
         yield {
             "oid": _FIRST_CAST + at,
@@ -424,11 +417,11 @@ INVERTED_CLASSES: Final = {
     "tsvector_ops": (10073, 3614, True),
     "gin_trgm_ops": (14200, 25, False),
 }
-"""Oid, type, and whether it is the type's default."""
+"""The GIN operator classes: oid, type, and whether the class is the type's default."""
 
 
 def pg_opclass(view: View) -> Iterator[Row]:
-    """The default classes of ordered types, and those of inverted indexes."""
+    """List the default operator classes of ordered types, and the GIN operator classes."""
     rows = [
         (oid, "btree", name, family, type_oid, True) for oid, name, family, type_oid, _ in OPERATOR_CLASSES
     ]
@@ -449,7 +442,6 @@ def pg_opclass(view: View) -> Iterator[Row]:
 
 
 def pg_opfamily(view: View) -> Iterator[Row]:
-    """Families of the classes."""
     for oid, name in sorted({family: name for _, _, family, _, name in OPERATOR_CLASSES}.items()):
         yield {
             "oid": oid,
@@ -461,7 +453,6 @@ def pg_opfamily(view: View) -> Iterator[Row]:
 
 
 def pg_am(view: View) -> Iterator[Row]:
-    """Access methods."""
     yield {"oid": 2, "amname": "heap", "amtype": "t"}
     for name, oid in INDEX_METHODS.items():
         yield {"oid": oid, "amname": name, "amtype": "i"}
@@ -471,7 +462,6 @@ LANGUAGES: Final = {"internal": INTERNAL, "sql": 14, "plpgsql": 13540}
 
 
 def pg_language(view: View) -> Iterator[Row]:
-    """What functions are written in."""
     for name, oid in LANGUAGES.items():
         yield {
             "oid": oid,
@@ -483,7 +473,7 @@ def pg_language(view: View) -> Iterator[Row]:
 
 
 def pg_tablespace(view: View) -> Iterator[Row]:
-    """The one place where data is, under the names clients expect."""
+    """List the tablespace names that clients expect, although all data is in one place."""
     yield {"oid": 1663, "spcname": "pg_default", "spcowner": ROOT_ROLE_ID}
     yield {"oid": 1664, "spcname": "pg_global", "spcowner": ROOT_ROLE_ID}
 

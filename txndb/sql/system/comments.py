@@ -1,4 +1,4 @@
-"""What COMMENT ON says of stored objects: pg_description, and the functions that clients ask."""
+"""Comments on stored objects: pg_description and the functions that look comments up."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ _CATALOGUES: Final = {
 }
 
 Place = tuple[int, int, int]
-"""(the catalogue it is in, its oid, a column's number)"""
+"""The address of a comment: (system catalog oid, object oid, column number)."""
 
 
 def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]:
-    """Comments on what a database holds."""
+    """Yield the comments on a database's objects."""
     for found in catalog.relations(database_id):
         yield (PG_CLASS, found.id, 0), found.comment
         if isinstance(found, TableDesc | ViewDesc):
@@ -64,7 +64,7 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
     for name, text in getattr(catalog.by_id(database_id), "extension_comments", ()):
         yield (_CATALOGUES["pg_extension"], extension_oid(name), 0), text
     for schema in catalog.schemas(database_id):
-        # Without PostgreSQL's comment on public, a dump would take it away there.
+        # Without PostgreSQL's default comment on public, restoring a dump there would remove it.
         yield (
             (PG_NAMESPACE, schema.id, 0),
             schema.comment or "standard public schema" * (schema.name == "public"),
@@ -72,7 +72,6 @@ def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Place, str]]
 
 
 def pg_description(view: View) -> Iterator[Row]:
-    """Comments."""
     for (classoid, oid, number), text in _comments(view.catalog, view.info.database_id):
         if text:
             yield {"objoid": oid, "classoid": classoid, "objsubid": number, "description": text}
@@ -97,7 +96,7 @@ def _of_object(context: CatalogContext, oid: int, catalogue: str | None = None) 
 
 
 def _by_oid(catalog: Catalog, database_id: int) -> dict[int, dict[int, str]]:
-    """Comments on whole objects, gathered once a catalogue: clients ask for that of each table that they list."""
+    """Index the comments on whole objects once per catalog, because clients ask for each table that they list."""
     key = ("pgcatalog comments", database_id)
     kept: Any = catalog.derived.get(key)
     if kept is None:

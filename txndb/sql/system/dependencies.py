@@ -1,4 +1,4 @@
-"""pg_depend and pg_rewrite: what has to exist before what. pg_dump orders a dump by them."""
+"""pg_depend and pg_rewrite, which show the dependencies by which pg_dump orders a dump."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def _views(view: View) -> list[TableDesc | ViewDesc]:
 
 
 def pg_rewrite(view: View) -> Iterator[Row]:
-    """The rule that each view is in PostgreSQL; it has the view's oid."""
+    """List one rule per view, as PostgreSQL does. The rule has the view's oid."""
     for found in _views(view):
         yield {
             "oid": found.id,

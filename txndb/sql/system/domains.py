@@ -11,14 +11,14 @@ from txndb.sql.system.relations import Row, View, handle
 
 
 def domain_checks(catalog: Catalog, database_id: int) -> Iterator[tuple[int, TypeDesc, CheckDesc]]:
-    """Each with its oid and its domain."""
+    """Yield each domain CHECK constraint with its oid and its domain."""
     for domain in catalog.types(database_id):
         for place, check in enumerate(domain.checks):
             yield objects.check_oid(domain, place), domain, check
 
 
 def pg_constraint(view: View) -> Iterator[Row]:
-    """Those of tables, and those of domains."""
+    """List the constraints of tables and domains."""
     yield from objects.pg_constraint(view)
     for oid, domain, check in domain_checks(view.catalog, view.info.database_id):
         yield {

@@ -1,8 +1,7 @@
-"""Functions that read the catalogue: pg_get_indexdef, format_type, *_is_visible, has_*_privilege, …
+"""Functions that read the catalog: pg_get_indexdef, format_type, *_is_visible, has_*_privilege, …
 
-Each gets the session's `CatalogContext` first. Roles are superusers, so that a privilege on an object that exists is
-always held. Sizes are unknown here, for data is spread over ranges: NULL, never a guess. There are no comments,
-rules to describe: NULL.
+Each takes the session's `CatalogContext` first. Size functions return NULL rather than a guess, because the data is
+spread over ranges.
 """
 
 from __future__ import annotations
@@ -63,8 +62,8 @@ def _relation(context: CatalogContext, oid: int) -> Relation | None:
 
 
 def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
-    """Schema and name of every relation, index and system relation of the session's database. Whoever looks one up
-    notes its oid."""
+    """Map oids to the schema and name of every relation, index and system relation of the session's database. The
+    caller adds the oid that it looks up to the read set."""
     catalog, database_id = context.catalog.tracking(None), context.info.database_id
     key = ("pgcatalog relations", database_id)
     found: Any = catalog.derived.get(key)
@@ -92,7 +91,7 @@ def _path(context: CatalogContext) -> tuple[str, ...]:
 
 
 def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
-    """Whether the unqualified name means this relation."""
+    """Whether the relation's unqualified name resolves to it."""
     found = _relation(context, oid)
     if found is None:
         return None
@@ -278,7 +277,7 @@ _DEFAULT_RIGHTS: Final = {
     },
     **{"f": ("X", "X"), "l": ("U", "U"), "T": ("U", "U"), "L": ("", "rw"), "F": ("", "U"), "S": ("", "U")},
 }
-"""By the letter of a kind of object: everybody's, and the owner's."""
+"""The default privileges of PUBLIC and of the owner, by the letter of the object kind."""
 
 
 def _default_rights(context: CatalogContext, kind: str, owner: int) -> list[str]:
@@ -438,7 +437,9 @@ def _format_type(context: CatalogContext, oid: int | None, typmod: int | None) -
     if oid is None:
         return None
     if oid in (CITEXT, CITEXTS) and "public" not in context.info.search_path:
-        return "public." + format_type(oid)  # where PostgreSQL has it, into which a dump may go
+        return "public." + format_type(
+            oid
+        )  # PostgreSQL has it there, and a dump may be restored into PostgreSQL
     return (stored_type_name(context, oid) if oid >= USER_TYPES else None) or format_type(oid, typmod)
 
 
@@ -449,7 +450,7 @@ def _publishable(context: CatalogContext, oid: int) -> bool | None:
 
 
 def _transaction_number(env: EvalContext) -> int:
-    """A number of the transaction: its start in microseconds, so that later ones are larger. Not an xid."""
+    """Number the transaction by its start in microseconds, so that later ones are larger. This is not an xid."""
     return env.now_us() + _EPOCH_2000_US
 
 
@@ -466,7 +467,7 @@ _COUNTED: Final = (
     "blocks_fetched",
     "blocks_hit",
 )
-"""What PostgreSQL counts of a relation, and is not counted here: as after pg_stat_reset()."""
+"""PostgreSQL's per-relation counters. They are not collected here, and read as after pg_stat_reset()."""
 
 
 def _of_session() -> Rows:
@@ -538,7 +539,7 @@ def _keywords(context: CatalogContext) -> list[tuple[str, str, bool, str]]:
 
 
 def keyword_categories() -> list[tuple[str, str]]:
-    """(key word, its category's letter), by word."""
+    """List (keyword, category letter) pairs, sorted by keyword."""
     found = []
     for word in sorted(KEYWORDS):
         letter = "R" if word in RESERVED else "T" if word in TYPE_OR_FUNCTION else "U"
@@ -547,7 +548,7 @@ def keyword_categories() -> list[tuple[str, str]]:
 
 
 def _sets() -> Rows:
-    """Functions that return sets."""
+    """Return the set-returning catalog functions."""
     c = VirtualColumn
     options = (c("option_name", _TEXT), c("option_value", _TEXT))
     words = (c("word", _TEXT), c("catcode", 18), c("barelabel", _BOOL), c("catdesc", _TEXT))
@@ -560,12 +561,12 @@ def _sets() -> Rows:
 
 
 def catalog_functions() -> list[CatalogFunction]:
-    """All but those that describe functions."""
+    """Return all catalog functions except those of `function_functions`."""
     return [*_described(), *_of_session(), *privilege_functions(), *_sizes(), *_sets(), *family_functions()]
 
 
 def function_functions(builtins: Builtins) -> list[CatalogFunction]:
-    """Those that describe functions."""
+    """Return the catalog functions that describe functions."""
 
     def result(context: CatalogContext, oid: int) -> str | None:
         found = builtins.by_oid.get(oid)

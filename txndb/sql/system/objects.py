@@ -1,8 +1,8 @@
-"""pg_class, pg_attribute, pg_index, pg_constraint and the other catalogues that describe stored objects.
+"""pg_class, pg_attribute, pg_index, pg_constraint and the other catalogs that describe stored objects.
 
-Oids are descriptors' ids. What has no id of its own – a CHECK constraint, a column's default – gets one above 2^31,
-made of its table's id and its place, so that it is the same on every node and in every statement.
-A column's attnum is its position + 1: positions are never reused, so neither are attnums.
+Oids are descriptor ids. An object without an id (a CHECK constraint, a column default) gets an oid above 2^31, derived
+from its table's id and its position, so that it is the same on every node and in every statement. A column's attnum is
+its position + 1: positions are never reused, so neither are attnums.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ PG_CLASS: Final = 1259
 PG_ATTRDEF: Final = 2604
 PG_CONSTRAINT: Final = 2606
 BOUND_OF: Final = "bound of "
-"""With its id, a partition's `relpartbound`: pg_get_expr writes it out."""
+"""A partition's `relpartbound` is this prefix and its id, which pg_get_expr expands."""
 HEAP: Final = 2
 UTF8: Final = 6
 LOCALE: Final = "C.UTF-8"
@@ -100,7 +100,7 @@ def default_oid(table_id: int, position: int) -> int:
 
 
 def indexes_of(table: TableDesc) -> Iterator[tuple[IndexDesc, bool]]:
-    """The indexes a person made, and whether each is the primary key's."""
+    """Yield the user-visible indexes, and whether each is the primary key's."""
     if table.has_primary_key:
         yield table.primary, True
     for index in table.indexes:
@@ -131,7 +131,6 @@ def _owned(view: View, found: Relation) -> dict[str, Any]:
 
 
 def is_temporary(view: View, table: Relation) -> bool:
-    """Whether it is a session's."""
     schema = view.catalog.by_id(table.schema_id)
     return isinstance(schema, SchemaDesc) and schema.name.startswith("pg_temp_")
 
@@ -214,7 +213,7 @@ def _attribute_count(table: TableDesc) -> int:
 
 
 def dropped_attributes(relid: int, columns: tuple[ColumnDesc, ...], count: int) -> Iterator[Row]:
-    """Those of the first `count` that are gone or hidden: pg_dump wants numbers without gaps."""
+    """Yield rows for the dropped or hidden columns among the first `count`: pg_dump needs attnums without gaps."""
     shown = {column.position + 1 for column in columns if not column.hidden}
     for number in range(1, count + 1):
         if number not in shown:
@@ -249,7 +248,7 @@ def _declared(view: View, column: ColumnDesc) -> tuple[int, int]:
 
 
 def pg_attribute(view: View) -> Iterator[Row]:
-    """Columns; those of system relations too. Hidden row ids are not shown."""
+    """List the columns, including those of system relations and excluding hidden row ids."""
     facts = read_types()
     for relation in view.relations:
         for number, found in enumerate(relation.columns, 1):
@@ -321,7 +320,6 @@ def default_text(
 
 
 def pg_attrdef(view: View) -> Iterator[Row]:
-    """List the defaults of columns."""
     for table in view.catalog.relations(view.info.database_id):
         for column in () if isinstance(table, SequenceDesc) else table.columns:
             if has_default(column):
@@ -334,7 +332,6 @@ def pg_attrdef(view: View) -> Iterator[Row]:
 
 
 def pg_index(view: View) -> Iterator[Row]:
-    """Indexes."""
     facts = read_types()
     for table in view.catalog.tables(view.info.database_id):
         for index, primary in indexes_of(table):
@@ -404,7 +401,7 @@ def _class(index: IndexDesc, at: int, sees_public: bool) -> str:
 
 
 def _nulls(index: IndexDesc, at: int) -> str:
-    """Where a definition puts NULLs, if not at their usual end."""
+    """Return an index column's NULLS clause if it is not the default."""
     if at not in index.reversed_nulls:
         return ""
     return " NULLS LAST" if index.descending[at] else " NULLS FIRST"
@@ -435,7 +432,7 @@ def index_column(
 
 
 def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Any]:
-    """For a key of either kind."""
+    """Return the pg_constraint inheritance columns of a unique or foreign key."""
     return {
         "conparentid": parent_id,
         "conislocal": not parent_id,
@@ -445,7 +442,7 @@ def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Any]:
 
 
 def pg_constraint(view: View) -> Iterator[Row]:
-    """All constraints but NOT NULL. One that an index implements has the index's oid."""
+    """List all constraints except NOT NULL. A constraint that an index implements has the index's oid."""
     for table in view.catalog.tables(view.info.database_id):
         shared = {
             "connamespace": table.schema_id,
@@ -518,7 +515,7 @@ def _equality(table: object, position: int) -> int:
 
 
 def key_definition(key: ForeignKeyDesc, table: TableDesc, parent: TableDesc, schema: str = "") -> str:
-    """A foreign key as pg_get_constraintdef spells it; `schema` is the other table's where that has to be said."""
+    """Format a foreign key as pg_get_constraintdef does. `schema` qualifies the referenced table if needed."""
     columns = ", ".join(quote_identifier(table.column_at(p).name) for p in key.columns)
     referenced = ", ".join(quote_identifier(parent.column_at(p).name) for p in key.referenced)
     prefix = f"{quote_identifier(schema)}." if schema else ""
@@ -539,8 +536,8 @@ def constraint_definition(
     *,
     pretty: bool = False,
 ) -> str | None:
-    """A constraint of the table as pg_get_constraintdef spells it; `pretty` spares parentheses. `find` finds another
-    table by id, with the schema to name it by."""
+    """Format a table's constraint as pg_get_constraintdef does; `pretty` omits needless parentheses. `find` looks up
+    another table by id, with the schema that qualifies its name."""
     for key in table.foreign_keys:
         if key.id == oid:
             return key_definition(key, table, *find(key.table_id))
@@ -584,7 +581,6 @@ def check_definition(
 
 
 def pg_sequence(view: View) -> Iterator[Row]:
-    """Sequences' parameters."""
     for sequence in view.catalog.sequences(view.info.database_id):
         yield {
             "seqrelid": sequence.id,
@@ -613,7 +609,6 @@ def _stored_schemas(view: View) -> list[SchemaDesc]:
 
 
 def schema_name(view: View, oid: int) -> str:
-    """A schema's name."""
     stored = view.catalog.by_id(oid)
     if isinstance(stored, SchemaDesc):
         return stored.name
@@ -621,14 +616,12 @@ def schema_name(view: View, oid: int) -> str:
 
 
 def pg_namespace(view: View) -> Iterator[Row]:
-    """Schemas."""
     lists = {s.id: acl_of(s) if s.id == PUBLIC_SCHEMA_ID else s.acl for s in _stored_schemas(view)}
     for oid, name, owner in schemas(view):
         yield {"oid": oid, "nspname": name, "nspowner": owner, "nspacl": acl_texts(view, lists.get(oid))}
 
 
 def pg_database(view: View) -> Iterator[Row]:
-    """Databases."""
     for database in view.catalog.databases():
         yield {
             "oid": database.id,
@@ -646,12 +639,12 @@ def pg_database(view: View) -> Iterator[Row]:
 
 
 def sequence_type(sequence: SequenceDesc) -> str:
-    """A sequence's type, spelled."""
+    """Return the name of a sequence's type."""
     return str(type_by_oid(sequence.type_oid))
 
 
 def pg_db_role_setting(view: View) -> Iterator[Row]:
-    """What ALTER DATABASE and ALTER ROLE have set."""
+    """List the settings made by ALTER DATABASE and ALTER ROLE."""
     found = [((d.id, one.role_id), one) for d in view.catalog.databases() for one in d.settings]
     found += [((0, role.id), one) for role in view.catalog.roles() for one in role.settings]
     for owner in dict(found):

@@ -23,7 +23,7 @@ _BOOL, _INT4, _TEXT, _OID, _REGCLASS, _RECORD = 16, 23, 25, 26, 2205, 2249
 
 
 def _links(catalog: Catalog, database_id: int) -> Iterator[tuple[TableDesc, int, list[int]]]:
-    """Each table and index by id, after the table, and with its parents."""
+    """Yield (table, oid, parent oids) for each table and index."""
     for table in catalog.tables(database_id):
         yield table, table.id, list(table.parent_ids)
         for index in table.named_indexes:
@@ -32,14 +32,13 @@ def _links(catalog: Catalog, database_id: int) -> Iterator[tuple[TableDesc, int,
 
 
 def pg_inherits(view: View) -> Iterator[Row]:
-    """Of tables and indexes."""
+    """List the parents of tables and indexes."""
     for _, child, parents in _links(view.catalog, view.info.database_id):
         for number, parent in enumerate(parents, 1):
             yield {"inhrelid": child, "inhparent": parent, "inhseqno": number}
 
 
 def pg_partitioned_table(view: View) -> Iterator[Row]:
-    """Partition keys."""
     for table in view.catalog.tables(view.info.database_id):
         if key := table.partition_key:
             yield {
@@ -103,7 +102,7 @@ def bound_definition(env: Any, oid: int) -> str | None:
 
 
 def _constraint_definition(env: Any, oid: int) -> str | None:
-    """The bounds of all levels as a condition."""
+    """Return the partition constraint, which combines the bounds of all levels."""
     table, found = by_oid(env.session, oid), list[str]()
     if not isinstance(table, TableDesc) or table.bound is None:
         return None
@@ -142,7 +141,7 @@ def _conditions(env: Any, parent: TableDesc, bound: PartitionBound) -> list[str]
 
 
 def _tree_nodes(context: CatalogContext) -> dict[int, tuple[int | None, bool]]:
-    """What is partitioned or a partition: its parent, and whether it is a leaf."""
+    """Map each partitioned relation or partition to its parent and whether it is a leaf."""
     return {
         oid: (parents[0] if parents else None, not table.strategy)
         for table, oid, parents in _links(context.catalog, context.info.database_id)

@@ -1,6 +1,6 @@
-"""has_table_privilege() and its like, and the functions over lists of rights.
+"""has_table_privilege() and related functions, and the functions on ACLs.
 
-An object that is asked for by a name that does not exist is an error; by such an oid, NULL.
+An unknown object name is an error, while an unknown oid gives NULL.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _ASKED: Final = (
     | {"any_column": ALL["column"], "tablespace": "C"}
     | dict.fromkeys(("language", "server", "foreign_data_wrapper"), USAGE)
 )
-"""What may be asked for of each kind."""
+"""The privileges that can be tested for each kind of object."""
 _NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
 _ITEM: Final = re.compile(rf"{_NAME}=((?:[{''.join(WORDS)}]\*?)*)/{_NAME}")
 
@@ -47,7 +47,7 @@ def _role_id(context: CatalogContext, role: Any) -> int:
 
 
 def _authority(context: CatalogContext, args: tuple[Any, ...], count: int) -> AclChecker:
-    """Of the role before the `count` last arguments, if there is one."""
+    """Return the checker for the role argument that precedes the last `count` arguments, if there is one."""
     if not all(isinstance(arg, int | str) for arg in args):
         raise sql_error("42883", "roles and objects are given by name or by oid")
     may = context.info.authority(context.catalog)
@@ -55,7 +55,7 @@ def _authority(context: CatalogContext, args: tuple[Any, ...], count: int) -> Ac
 
 
 def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
-    """Each word, and whether its option is meant."""
+    """Parse a privilege list into pairs of a privilege and whether WITH GRANT OPTION follows it."""
     found = []
     for given in map(str.strip, text.split(",")):
         word = re.sub(" WITH (GRANT|ADMIN) OPTION$", "", given.upper())
@@ -66,7 +66,7 @@ def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
 
 
 def _find(context: CatalogContext, kind: str, given: Any) -> Owned | str | None:
-    """A stored object; of one of the system's, the rights that everybody has."""
+    """Find a stored object. For a system object, return the privileges of PUBLIC instead."""
     names, catalog = CatalogNames(context), context.catalog
     if kind not in ALL:
         return USAGE * (kind == "language")
@@ -93,7 +93,7 @@ def _find(context: CatalogContext, kind: str, given: Any) -> Owned | str | None:
 
 
 def _column_lists(found: Owned | str, column: Any) -> list[AclItem] | None:
-    """Those of one column, or with None of all."""
+    """Return the ACL items of one column, or of all columns if `column` is None."""
     if not isinstance(found, TableDesc | ViewDesc):
         return []
     chosen = [one for one in found.columns if not one.hidden and column in (None, one.name, one.position + 1)]
@@ -155,7 +155,7 @@ def _exploded(context: CatalogContext, items: list[Any]) -> list[tuple[int, int,
 
 
 def privilege_functions() -> Iterator[CatalogFunction]:
-    """Each question with a role before the object, and without one."""
+    """Yield each privilege inquiry function with and without a leading role argument."""
     for count in (1, 2):
         yield CatalogFunction("pg_has_role", (*(_ANY,) * count, _TEXT), _BOOL, _has_role)
         for kind in _ASKED:

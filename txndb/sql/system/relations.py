@@ -1,13 +1,11 @@
-"""The system relations' shapes, and how a row written as a mapping becomes a tuple.
+"""The definitions of system relations, and the conversion of rows from mappings to tuples.
 
-The columns are data (`relations.tables`): name, type and nullability of each system catalogue and view. A maker gives
-the rows of one relation as mappings with the columns that say something; the others are NULL, or where the column is
-NOT NULL its type's nothing (0, false, '').
+`relations.tables` has the name, type and nullability of each column of each system catalog and view. A row generator
+(`maker`) yields mappings with only the meaningful columns. The others are NULL, or the type's zero value (0, false, '')
+in a NOT NULL column.
 
-Invariants
-1. A mapping names only columns that the relation has (checked when the row is made).
-2. Rows that depend on nothing but the catalogue are made once per catalogue version and database; outside
-   pg_catalog, once for each role.
+Invariants: a mapping names only columns that the relation has, which is checked when the row is built. Rows that depend
+only on the catalog are built once per catalog version and database; outside pg_catalog, once per role.
 """
 
 from __future__ import annotations
@@ -43,7 +41,7 @@ class Relation(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True, eq=False):
-    """What a maker of rows sees: the statement's catalogue, the session, and the shapes of all system relations."""
+    """The input of a row generator: the statement's catalog, the session and all system relation definitions."""
 
     catalog: Catalog
     info: SessionInfo
@@ -90,7 +88,7 @@ def _default(column: VirtualColumn) -> Any:
 
 
 def packer(relation: Relation) -> Callable[[Row], tuple[Any, ...]]:
-    """The function from a mapping to the relation's tuple."""
+    """Return a function that converts a mapping to the relation's tuple."""
     slots = {column.name: at for at, column in enumerate(relation.columns)}
     template = [_default(column) for column in relation.columns]
     hidden = (relation.oid,) if relation.kind == "r" else ()
@@ -120,7 +118,7 @@ def virtual_table(
     built_in: Callable[[], Iterable[Row]] = tuple,
 ) -> VirtualTable:
     """The relation as a virtual table; without a maker it is empty. `per_session` rows are made for each scan.
-    `built_in` rows come first; they are the same in every version of the catalogue, and are made once."""
+    `built_in` rows come first; they are the same in every version of the catalog, and are made once."""
     columns = (*relation.columns, _TABLEOID) if relation.kind == "r" else relation.columns
     if maker is None:
         return VirtualTable(relation.name, relation.schema, columns, _no_rows, relation.oid)

@@ -1,4 +1,4 @@
-"""The system's relations about roles, default privileges and policies."""
+"""The system relations for roles, default privileges and policies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Users' functions and procedures in the system catalogue: pg_proc, the information schema, their definitions."""
+"""User-defined routines in the system catalog: pg_proc, the information schema and their definitions."""
 
 from __future__ import annotations
 
@@ -107,7 +107,6 @@ def _data_type(view: View, argument: ArgumentDesc, prefix: str = "") -> Row:
 
 
 def info_routines(view: View) -> Iterator[Row]:
-    """information_schema.routines."""
     for f in view.catalog.functions(view.info.database_id):
         yield {
             **_specific(view, f),
@@ -129,7 +128,6 @@ def info_routines(view: View) -> Iterator[Row]:
 
 
 def info_parameters(view: View) -> Iterator[Row]:
-    """information_schema.parameters."""
     for function in view.catalog.functions(view.info.database_id):
         for number, argument in enumerate(function.arguments, 1):
             yield {
@@ -230,7 +228,7 @@ _OF_STORED: Final[dict[str, Callable[[CatalogContext, FunctionDesc], Any]]] = {
 
 
 def knowing_stored(function: CatalogFunction) -> CatalogFunction:
-    """One that describes built-in functions, as one that describes those of users too."""
+    """Wrap a function that describes built-in functions so that it also handles user-defined ones."""
     of_stored = _OF_STORED.get(function.name)
     if of_stored is None:
         return function

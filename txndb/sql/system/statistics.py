@@ -21,7 +21,6 @@ _LETTERS: Final = {"ndistinct": "d", "dependencies": "f", "mcv": "m"}
 
 
 def pg_statistic_ext(view: View) -> Iterator[Row]:
-    """Statistics objects."""
     for table in view.catalog.tables(view.info.database_id):
         for one in table.statistics:
             exprs = _listed(view.context, table, one)

@@ -1,4 +1,4 @@
-"""Triggers in the system catalogue: pg_trigger, information_schema.triggers, pg_get_triggerdef."""
+"""Triggers in the system catalog: pg_trigger, information_schema.triggers, pg_get_triggerdef."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def _triggers(source: View | CatalogContext) -> Iterator[tuple[TableDesc | ViewD
 
 
 def pg_trigger(view: View) -> Iterator[Row]:
-    """Those that users made: foreign keys have none."""
+    """List the user-defined triggers. Foreign keys have no triggers here."""
     for owner, t in _triggers(view):
         yield {
             "oid": t.id,
@@ -70,7 +70,7 @@ def _action(catalog: Catalog, trigger: TriggerDesc, path: Sequence[str]) -> str:
 
 
 def info_triggers(view: View) -> Iterator[Row]:
-    """A row for each event but TRUNCATE."""
+    """Yield a row for each trigger event except TRUNCATE."""
     order: Counter[tuple[int, str, str, bool]] = Counter()
     for owner, t in _triggers(view):
         for event in (event for event in t.events if event != "TRUNCATE"):
@@ -94,7 +94,7 @@ def info_triggers(view: View) -> Iterator[Row]:
 
 
 def trigger_definition(context: CatalogContext, oid: int, pretty: bool = False) -> str | None:
-    """The statement that makes it."""
+    """Return the CREATE TRIGGER statement of a trigger."""
     found = next((pair for pair in _triggers(context) if pair[1].id == oid), None)
     if found is None:
         return None
