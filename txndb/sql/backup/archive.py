@@ -27,7 +27,7 @@ from txndb.storage.history import Version
 T = TypeVar("T")
 FORMAT: Final = 1
 FILE_BYTES: Final = 8 * 1024 * 1024
-"""Before compression."""
+"""The size is measured before compression."""
 _MANIFEST: Final = ".manifest"
 _DONE: Final = "/done"
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
@@ -35,29 +35,29 @@ _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{8}")
 Index = tuple[int, int]
 """The ids of a table and of one of its indexes."""
 CATALOGUE: Final = (0, 0)
-"""In the place of an index: descriptors and counters."""
+"""This pseudo-index marks the pages that hold descriptors and counters."""
 
 decode_page: Final = msgspec.msgpack.Decoder(list[Version]).decode
 _decode_file: Final = msgspec.msgpack.Decoder(list[tuple[Index, bytes]]).decode
 
 
 class Location(Protocol):
-    """A directory, or a prefix in a bucket. Errors: 58P01 for a file that is not there, 53100, 58030."""
+    """A backup location is a directory or a bucket prefix. It raises 58P01 for a missing file, 53100 and 58030."""
 
     address: str
-    """The same however it was spelled."""
+    """The canonical form of the address."""
 
     async def names(self) -> list[str]:
-        """The files and directories at its top."""
+        """List the top-level files and directories."""
 
     async def read(self, name: str) -> bytes:
-        """A file."""
+        """Read a whole file."""
 
     async def write(self, name: str, data: bytes) -> None:
-        """A new file: all of it or nothing, and durable."""
+        """Write a new file atomically and durably."""
 
     async def aside(self, work: Callable[[], T]) -> T:
-        """Compute beside the node's loop."""
+        """Run `work` outside the node's event loop."""
 
 
 class DataFile(msgspec.Struct, frozen=True):
@@ -69,7 +69,7 @@ class DataFile(msgspec.Struct, frozen=True):
 
 
 class Target(msgspec.Struct, frozen=True):
-    """What is backed up, by ids. With `tables`, `databases` are theirs; neither: the cluster."""
+    """The ids of the backed-up objects. `databases` contain `tables`, if any; both empty means the whole cluster."""
 
     text: str = "CLUSTER"
     databases: tuple[int, ...] = ()
@@ -77,21 +77,21 @@ class Target(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, kw_only=True):
-    """One backup. With its bases it gives any state from `since` to `at`, which are equal in a full one."""
+    """A backup's metadata. With its bases it restores any time from `since` to `at` (equal in a full backup)."""
 
     format: int = FORMAT
     cluster_version: int
     cluster: str
     name: str
     base: str
-    """The backup that it is an increment of."""
+    """The name of the backup that this incremental backup builds on."""
     target: Target
     since: int
     at: int
     whole: list[Index] = []
-    """Indexes whose rows at `since` it has, beside their changes."""
+    """The indexes for which the backup has the rows at `since` as well as the changes."""
     continued: list[Index] = []
-    """Indexes of which it has the changes alone."""
+    """The indexes for which the backup has only the changes."""
     files: list[DataFile] = []
 
     def file_name(self, number: int) -> str:
@@ -103,7 +103,7 @@ def _checksum(data: bytes) -> str:
 
 
 class BadFileError(SqlError):
-    """A file of a backup is missing or damaged. One that cannot be reached now is not bad, for it may be intact."""
+    """A backup file is missing or damaged. An unreachable file does not count, because it may be intact."""
 
 
 def _damaged(name: str) -> BadFileError:
@@ -123,12 +123,12 @@ class Archive:
         self.location = location
         self.progress = progress
         self.unfinished: list[str] = []
-        """Directories with neither a manifest nor the file that says that there was one."""
+        """The directories with neither a manifest nor a `done` file."""
         self.faults: dict[str, SqlError] = {}
-        """The backups that were passed over, by name, each with the reason."""
+        """The reason why each skipped backup was skipped, by name."""
 
     async def names(self) -> list[str]:
-        """The backups that were completed, the oldest first. Some may have lost their manifest since."""
+        """List the completed backups, oldest first. Some may have lost their manifest since."""
         top = await self.location.names()
         found = {name.removesuffix(_MANIFEST) for name in top if name.endswith(_MANIFEST)}
         for name in top:
@@ -140,7 +140,7 @@ class Archive:
         return sorted(found)
 
     async def intact(self, names: Sequence[str]) -> AsyncIterator[Manifest]:
-        """The manifests that can be read. The errors of the others are kept in `faults`."""
+        """Yield the readable manifests, and record the errors of the others in `faults`."""
         for name in names:
             try:
                 yield await self.manifest(name)
@@ -182,14 +182,14 @@ class Archive:
         return msgspec.json.decode(text, type=Manifest)
 
     async def chain(self, last: Manifest) -> list[Manifest]:
-        """The full backup and its increments, up to this one."""
+        """Return the full backup and its incremental backups up to `last`."""
         found = [last]
         while found[-1].base:
             found.append(await self.manifest(found[-1].base))
         return found[::-1]
 
     async def pages(self, backup: Manifest, indexes: Collection[Index]) -> AsyncIterator[tuple[Index, bytes]]:
-        """Those of some indexes, in order."""
+        """Yield the pages of the given indexes in order."""
         for number, file in enumerate(backup.files):
             if any(index in indexes for index in file.indexes):
                 name = backup.file_name(number)
@@ -200,7 +200,7 @@ class Archive:
                 self.progress.bytes_done += file.size
 
     async def verify(self, backups: list[Manifest]) -> None:
-        """Read all files; raises for the first that is missing or damaged, a manifest that was passed over too."""
+        """Read all files, and raise for the first that is missing or damaged, including a skipped manifest."""
         for error in self.faults.values():
             raise error
         self.progress.bytes_total = sum(file.size for backup in backups for file in backup.files)
@@ -236,7 +236,7 @@ class BackupWriter:
         self._archive.progress.bytes_done += len(data)
 
     async def finish(self) -> None:
-        """From here on the backup exists."""
+        """Write the manifest, which makes the backup exist."""
         await self.end_file()
         text = msgspec.json.encode(self._backup)
         await self._archive.location.write(

@@ -1,7 +1,7 @@
-"""Taking a backup: the catalogue's history says which indexes there were, and theirs is copied.
+"""The backup job: the catalog's history says which indexes existed, and their versions are copied.
 
-An index is filled before its descriptor commits, at older timestamps. So one that the backup before did not know is
-copied whole, not only its changes since then.
+An index is backfilled at timestamps before its descriptor commits. So an index that the previous backup did not know is
+copied in full, not only its changes.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from txndb.storage.history import Period
 from txndb.txn.api import KV
 
 Ranges = Callable[[bytes, bytes], Awaitable[Sequence[Sequence[Any]]]]
-"""The ranges of a span: id, start and end of each."""
+"""Returns the id, start and end of each range in a span."""
 
 
 def is_described(target: Target, found: Descriptor) -> bool:
-    """Whether a backup has an object's definition: all of its databases', for a table may need any."""
+    """Whether a backup includes a descriptor. It includes all of its databases' objects, as a table may need any."""
     database = found.id if isinstance(found, DatabaseDesc) else getattr(found, "database_id", 0)
     return not target.databases or not database or database in target.databases
 
@@ -48,7 +48,7 @@ def is_copied(target: Target, table: TableDesc) -> bool:
 
 
 class BackupJob:
-    """Of one backup, whose manifest it fills."""
+    """Copies the data of one backup and fills in its manifest."""
 
     def __init__(self, kv: KV, archive: Archive, backup: Manifest) -> None:
         self._snapshot = kv.snapshot(Timestamp(backup.at))
@@ -73,7 +73,7 @@ class BackupJob:
         await self._writer.finish()
 
     async def _copy_catalogue(self) -> list[Index]:
-        """Every backup has all of it. Gives the indexes that there were at any time that it covers."""
+        """Copy the whole catalog, and return the indexes that existed at any time that the backup covers."""
         target = self._backup.target
         indexes: set[Index] = set()
         temporary: set[int] = set()
@@ -82,7 +82,7 @@ class BackupJob:
             for key, at, value in decode_page(page):
                 found = decode_descriptor(value) if value and is_descriptor_key(key) else None
                 if isinstance(found, SchemaDesc) and found.name.startswith("pg_temp"):
-                    temporary.add(found.id)  # it comes before all that is made in it
+                    temporary.add(found.id)  # a schema comes before the objects in it
                 if found and (
                     getattr(found, "schema_id", found.id) in temporary or not is_described(target, found)
                 ):

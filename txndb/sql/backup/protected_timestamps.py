@@ -1,7 +1,7 @@
-"""Holds on old versions: an increment needs all that were written since the backup before it.
+"""Protected timestamps: an incremental backup needs all versions written since the previous backup.
 
-A hold is a row that leaders read before they collect. Nothing is lost where one is missed or has run out: the range
-then refuses the increment.
+Each is a row that leaders read before garbage collection. If one is missed or has expired, the range refuses the
+incremental backup, so no data is silently lost.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ _ADDRESS_BYTES: Final = 16
 
 
 class ProtectedTimestamp(msgspec.Struct, frozen=True):
-    """Versions from `at` on are kept, but for those of the tables `spared`."""
+    """Protects the versions from `at` on against garbage collection, except in the tables `spared`."""
 
     at: Timestamp
     spared: tuple[int, ...]
 
     def covers(self, start: bytes, end: bytes) -> bool:
-        """Whether a range may have something that is held."""
+        """Whether the span may contain protected versions."""
         first, last = decode_table_prefix(start), decode_table_prefix(end)
         return first is None or last is None or first[0] != last[0] or first[0] not in self.spared
 
@@ -36,14 +36,14 @@ _decode: Final = msgspec.msgpack.Decoder(ProtectedTimestamp).decode
 
 
 async def read_holds(kv: KV) -> list[ProtectedTimestamp]:
-    """Of all locations."""
+    """Read the protected timestamps of all backup locations."""
     return [
         _decode(value) async for page in kv.snapshot().scan(HOLDS, prefix_end(HOLDS)) for _, value in page
     ]
 
 
 class Holds:
-    """Those of one location."""
+    """The protected timestamps of one backup location."""
 
     def __init__(self, kv: KV, address: str) -> None:
         self._kv = kv
@@ -57,7 +57,7 @@ class Holds:
         await run(self._kv, write)
 
     async def release(self, first: int, last: int, *, expired: int = 0) -> None:
-        """Those from one timestamp to another; and of any location those before `expired`."""
+        """Release this location's timestamps from `first` to `last`, and any location's before `expired`."""
 
         async def delete(txn: Txn) -> None:
             async for page in txn.scan(HOLDS, prefix_end(HOLDS)):

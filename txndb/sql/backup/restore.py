@@ -1,6 +1,6 @@
-"""Restoring: one DDL transaction. Rows are written at once under new ids, which nobody knows before it commits.
+"""RESTORE is one DDL transaction. Rows are written at once under new ids, which are invisible until it commits.
 
-The backups of a chain are written one after another, so that what a later one says of a key is the newer version.
+The backups of a chain are written in order, so that a later backup's value of a key becomes the newer version.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ Writes = list[tuple[bytes, bytes | None]]
 
 
 class _AsOf:
-    """Of each key in a row of pages, the version that holds at a time."""
+    """Selects, from a sequence of pages, the version of each key that is visible at a timestamp."""
 
     def __init__(self, at: int) -> None:
         self._at = at
@@ -51,7 +51,7 @@ class _AsOf:
 
 
 class RestoreJob:
-    """The state at `at`, which the last backup of the chain covers."""
+    """Restores the state at `at`, which the last backup of the chain covers."""
 
     def __init__(self, archive: Archive, chain: list[Manifest], at: int) -> None:
         self._archive = archive
@@ -60,7 +60,7 @@ class RestoreJob:
         self._system: dict[bytes, bytes] = {}
 
     async def read_catalogue(self, virtual: VirtualSchemas) -> Catalog:
-        """As it was."""
+        """Read the backup's catalog as of `at`."""
         then = _AsOf(self._at)
         async for _, page in self._archive.pages(self._chain[-1], {CATALOGUE}):
             self._system |= {key: value for key, value in then.of(decode_page(page)) if value is not None}
@@ -70,7 +70,7 @@ class RestoreJob:
         )
 
     async def run(self, c: DdlContext, selection: Selection) -> None:
-        """Make what is selected."""
+        """Create the selected objects."""
         selection.add_named_roles()
         before = c.catalog
         c.apply(selection.changed)
@@ -94,7 +94,7 @@ class RestoreJob:
         store_changes(c, before)
 
     async def _pass_hidden_keys(self, c: DdlContext) -> int:
-        """Move this cluster's counter of hidden keys beyond those in the backup; the first that is not among them."""
+        """Advance the cluster's row id counter past the backup's row ids, and return the first id beyond them."""
         floor = decode_counter(self._system[ROWID_KEY]) if ROWID_KEY in self._system else 0
         behind = floor - await take_block(c.kv, ROWID_KEY, 0, 1)
         if behind > 0:
@@ -102,7 +102,7 @@ class RestoreJob:
         return floor
 
     def _layers(self, indexes: Collection[Index]) -> list[tuple[Manifest, set[Index]]]:
-        """What is read of each backup: an index from the last one on that has it whole."""
+        """Return the indexes to read from each backup. An index is read from its last full copy onward."""
         wanted, layers = set(indexes), []
         for backup in reversed(self._chain):
             if not wanted <= {*backup.whole, *backup.continued}:
@@ -124,7 +124,7 @@ class RestoreJob:
             pages: list[Writes] = []
             async for index, page in self._archive.pages(backup, wanted):
                 cut, prefix = len(index_prefix(*index)), index_prefix(*moved[index])
-                # At the bare prefix an unfinished index keeps how far it is, by the old ids: it begins anew.
+                # An unfinished index stores its progress, with the old ids, at the bare prefix. Its build restarts.
                 pages.append(
                     [(prefix + key[cut:], v) for key, v in then.of(decode_page(page)) if len(key) > cut]
                 )

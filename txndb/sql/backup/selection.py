@@ -1,7 +1,7 @@
-"""Which objects of a backup's catalogue a RESTORE makes, and which of the cluster's own stand in for others.
+"""Selects the objects that RESTORE creates, and the existing objects that replace others of the backup.
 
-Nothing that exists is overwritten. A database must be new or empty. A table's name must be free; a schema, type,
-function or sequence that it needs is made unless there is one of that name. Roles are matched by name.
+Nothing is overwritten. A database must be new or empty, and a table's name must be free. A schema, type, function or
+sequence that a table needs is created unless one of that name exists. Roles are matched by name.
 """
 
 from __future__ import annotations
@@ -31,20 +31,20 @@ from txndb.sql.ddl.partitioning.attach import without_parent
 
 
 class Selection:
-    """From the catalogue `source` into `here`."""
+    """The objects to restore from the backup's catalog `source` into the cluster's catalog `here`."""
 
     def __init__(self, source: Catalog, here: Catalog) -> None:
         self._source = source
         self._here = here
         self.made: dict[int, Descriptor] = {}
-        """By their ids in the backup, which they still have."""
+        """The descriptors to create. They still have their ids from the backup."""
         self.standing = {role.id: own.id for role in source.roles() if (own := here.role(role.name))}
-        """For ids of the backup, those of objects that the cluster has."""
+        """Maps ids in the backup to the ids of the existing objects that replace them."""
         self.changed: list[Descriptor] = []
-        """Of the cluster's own."""
+        """The existing descriptors that the restore changes."""
 
     def add_roles(self) -> None:
-        """All that the cluster lacks; of the others, their settings."""
+        """Add the roles that the cluster lacks, and restore the settings of the others."""
         for role in self._source.roles():
             if (own := self._here.role(role.name)) is None:
                 self.made[role.id] = role
@@ -52,7 +52,7 @@ class Selection:
                 self.changed.append(replace(own, settings=role.settings))
 
     def add_named_roles(self) -> None:
-        """Owners and grantees that the cluster lacks, as roles that nobody can log in as."""
+        """Add the owners and grantees that the cluster lacks, as NOLOGIN roles."""
 
         def add(named: int) -> int:
             role = self._source.descriptors.get(named)
@@ -74,7 +74,7 @@ class Selection:
         self.made |= {one.id: one for one in self._source.contents(database.id)}
 
     def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
-        """All of one database."""
+        """Add tables, which all belong to one database."""
         self.standing[tables[0].database_id] = into.id
         chosen = {table.id for table in tables}
         for table in tables:
@@ -120,7 +120,7 @@ class Selection:
                 self.standing[self.made.pop(free.id).id] = own.id
 
     def _id_here(self, one: int) -> int:
-        """0 for what is still to be made."""
+        """Map an id of the backup to the cluster's id, or to 0 if the object is still to be created."""
         return self.standing.get(one, 0 if one in self.made else one)
 
     def _namesake(self, one: Any, database_id: int) -> Descriptor | None:
@@ -159,7 +159,7 @@ class Selection:
 
 
 def _holds_values_of(own: TypeDesc, old: TypeDesc) -> bool:
-    """Whether what was stored under the old type means the same, and is allowed."""
+    """Whether values stored under the type `old` have the same meaning under `own`, and are allowed there."""
     own, old = (
         with_definitions(one, lambda _, __, d: Definition(d.tree) if d.tree else d) for one in (own, old)
     )

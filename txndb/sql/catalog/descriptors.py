@@ -1,4 +1,4 @@
-"""Descriptors: what the catalogue stores about each object, one msgspec value a row.
+"""Descriptors: what the catalog stores about each object, one msgspec value a row.
 
 All objects take their id from one counter, so an id is also the object's oid in pg_catalog. A change writes a new
 descriptor under the same id; nothing else refers to a descriptor by value.
@@ -24,7 +24,7 @@ from txndb.sql.catalog.definitions import Definition, decode_definition, encode_
 from txndb.sql.types.core import ROW_TYPES, USER_TYPES
 
 FIRST_USER_ID: Final = 16384
-"""Ids below are built-in objects', as in PostgreSQL."""
+"""Lower ids belong to built-in objects, as in PostgreSQL."""
 
 PUBLIC_SCHEMA_ID: Final = 2200
 DEFAULTDB_ID: Final = 100
@@ -34,19 +34,19 @@ POSTGRES_ROLE_ID: Final = 102
 DATABASE_OWNER_ID: Final = 6171
 """The role `pg_database_owner`."""
 PUBLIC: Final = 0
-"""In the place of a role: everybody."""
+"""The pseudo-role that stands for all roles."""
 
 ROWID: Final = "rowid"
 
 
 def rowid_name(taken: Iterable[str]) -> str:
-    """A name for the hidden key of a table whose columns are called so."""
+    """Choose a name for a table's hidden row id column that is not in `taken`."""
     names = set(taken)
     return next(name for n in count() if (name := f"{ROWID}_{n}" if n else ROWID) not in names)
 
 
 class AclItem(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What one role gave another, in PostgreSQL's letters. `options`: those of the rights that it may pass on."""
+    """The privileges that one role granted another, in PostgreSQL's letters. `options` have the grant option."""
 
     grantee_id: int
     grantor_id: int
@@ -55,11 +55,11 @@ class AclItem(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 Acl = tuple[AclItem, ...]
-"""An object that has None instead has what its kind begins with (`rights.acls`)."""
+"""An object whose ACL is None has the default privileges of its kind (`acl.lists`)."""
 
 
 class DefaultAcl(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The rights on a role's new objects of one kind. Those for one schema are added to those for all (0)."""
+    """The default privileges on a role's new objects of one kind. A schema's add to those for all schemas (0)."""
 
     id: int
     role_id: int
@@ -83,7 +83,7 @@ class PolicyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A column. `missing` is the text form of the value of rows older than the column."""
+    """A column. `missing` is the text form of its value in rows that are older than the column."""
 
     position: int
     name: str
@@ -96,25 +96,24 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """The sequence a SERIAL column owns, 0 for none."""
     hidden: bool = False
     identity: str = ""
-    """GENERATED … AS IDENTITY: "a"lways (a value is given by OVERRIDING SYSTEM VALUE only) or by "d"efault."""
+    """GENERATED … AS IDENTITY: "a" for ALWAYS (overridden only by OVERRIDING SYSTEM VALUE), "d" for BY DEFAULT."""
     comment: str = ""
-    """What COMMENT ON says of it."""
     generated: Definition | None = None
     """GENERATED ALWAYS AS (…) STORED. It is evaluated whenever the row is written."""
     domain_id: int = 0
-    """The domain it, or each element of it, was declared with; `type_oid` is that of the type below. 0 for none."""
+    """The declared domain of the column or its elements, or 0. `type_oid` is then the domain's base type."""
     fields: tuple[ColumnDesc, ...] = ()
-    """Of a table's column of a composite type, or of an array of one: a copy of the type's attributes, so that the
-    table's descriptor alone says how rows are stored."""
+    """For a column of a composite type or an array of one, a copy of the type's attributes, so that the table's
+    descriptor alone determines how rows are stored."""
     floor: int = 0
-    """Of the hidden key of a restored table: lower numbers, which nodes may still hold, were given out elsewhere."""
+    """The lowest row id a restored table may assign. Nodes may have cached lower ids, which restored rows use."""
     local: bool = True
-    """False if the table has it only because a parent does."""
+    """False if the column is only inherited from a parent."""
     acl: Acl = ()
 
 
 INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580}
-"""With their oids in pg_am."""
+"""The index access methods and their oids in pg_am."""
 
 
 class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -129,29 +128,29 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether it implements a UNIQUE or PRIMARY KEY constraint of the same name."""
     comment: str = ""
     nulls_distinct: bool = True
-    """Of a unique one: whether rows may be alike where an indexed column is NULL."""
+    """For a unique index, whether rows may have equal keys if an indexed column is NULL."""
     where: int = -1
-    """Of a partial index: the hidden column that says whether a row is in it."""
+    """For a partial index, the position of the hidden column that holds the predicate's value."""
     include: tuple[int, ...] = ()
-    """Columns that its entries hold besides."""
+    """The non-key columns that the entries also store (INCLUDE)."""
     reversed_nulls: tuple[int, ...] = msgspec.field(default=(), name="nulls_asked")
-    """The places of key columns whose NULLs were asked for at the other end. They are where they always are: such an
-    index finds rows as any does, and spares no sort by that order."""
+    """The positions in the key of columns declared with a non-default NULLS FIRST or LAST. Entries are stored in the
+    default order, so the index serves look-ups but cannot provide that ordering."""
     deferral: str = ""
-    """Of a UNIQUE constraint that is DEFERRABLE: INITIALLY "i"mmediate or "d"eferred. Its entries are stored as those
-    of an index that is not unique, for until the check there may be several; so `unique` is False."""
+    """For a DEFERRABLE UNIQUE constraint, "i" or "d" for INITIALLY IMMEDIATE or DEFERRED. Duplicates may exist until
+    the check, so the entries are stored like those of a non-unique index, and `unique` is False."""
     method: str = "btree"
-    """As it was asked for. A "gin" is inverted (`executor.inverted`); all others are stored alike."""
+    """The declared method. A "gin" index is inverted (`executor.inverted`); all others are stored alike."""
     classes: tuple[str, ...] = ()
-    """Of an inverted one: each column's operator class."""
+    """For an inverted index, the operator class of each column."""
     valid: bool = True
-    """False while it is built concurrently: writers keep it, and nobody relies on it."""
+    """False during a concurrent build: writers maintain the index, but nothing relies on it."""
     operators: tuple[str, ...] = ()
-    """Of an EXCLUDE constraint: one for each column (`executor.exclusion`)."""
+    """For an EXCLUDE constraint, the operator of each column (`executor.exclusion`)."""
     stable_id: int = msgspec.field(default=0, name="lasting_id")
-    """Of a partitioned table's: the id that it had first. Such an index is valid when every partition has its part."""
+    """For a partitioned index, its original id. Such an index is valid when every partition has its child index."""
     parent_id: int = 0
-    """Of such a part: the `stable_id` of the whole."""
+    """For a partition's child index, the `stable_id` of the parent index."""
 
     @property
     def finds_by_key(self) -> bool:
@@ -165,40 +164,40 @@ class CheckDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     expression: Definition
     valid: bool = True
-    """Whether all rows were tested (NOT VALID: only those that are written)."""
+    """Whether existing rows were validated. A NOT VALID constraint checks only rows that are written."""
     comment: str = ""
     no_inherit: bool = False
     local: bool = True
-    """False if the table has it only because a parent does."""
+    """False if the constraint is only inherited from a parent."""
 
 
 class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A FOREIGN KEY, kept by the table whose rows refer. Letters are those of pg_constraint."""
+    """A FOREIGN KEY, stored in the referencing table's descriptor. The letter codes are those of pg_constraint."""
 
     id: int
     name: str
     columns: tuple[int, ...]
     table_id: int
-    """The table referred to, which has this one's id in `referenced_by`."""
+    """The referenced table, which lists the referencing table in `referenced_by`."""
     referenced: tuple[int, ...]
-    """The columns there, by position, in the order of `columns`; a unique index is over them."""
+    """The positions of the referenced columns, in the order of `columns`. A unique index covers them."""
     on_delete: str = "a"
     """NO "a"CTION, "r"ESTRICT, "c"ASCADE, SET "n"ULL or SET "d"EFAULT."""
     on_update: str = "a"
     match: str = "s"
     """"s"IMPLE or "f"ULL."""
     delete_columns: tuple[int, ...] = ()
-    """What ON DELETE SET NULL or DEFAULT sets; () for all of `columns`."""
+    """The columns that ON DELETE SET NULL or SET DEFAULT sets; () means all of `columns`."""
     deferral: str = ""
     """"" when it is not DEFERRABLE, else INITIALLY "i"mmediate or "d"eferred."""
     valid: bool = True
     comment: str = ""
     parent_id: int = 0
-    """In a partition: the parent's key of which it is a copy."""
+    """In a partition, the id of the parent's foreign key from which this one was cloned."""
 
 
 class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A trigger, kept by its table or view in the order of names, which is that of firing."""
+    """A trigger. Its table or view stores triggers in name order, which is the firing order."""
 
     id: int
     name: str
@@ -209,7 +208,7 @@ class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """INSERT, UPDATE, DELETE, TRUNCATE."""
     for_each_row: bool = False
     columns: tuple[int, ...] = ()
-    """UPDATE OF, by position."""
+    """The positions of the UPDATE OF columns."""
     when: Definition | None = None
     """A condition over `old` and `new`."""
     arguments: tuple[str, ...] = ()
@@ -221,11 +220,11 @@ class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """Fires at the "O"rigin, at a "R"eplica, "A"lways, or is "D"isabled."""
     comment: str = ""
     parent_id: int = 0
-    """In a partition: the parent's trigger of which it is a copy."""
+    """In a partition, the id of the parent's trigger from which this one was cloned."""
 
 
 class StatisticsDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """CREATE STATISTICS, kept for dumps: no plan looks at it. `expression`: its list, as `ROW(…)`."""
+    """A CREATE STATISTICS object, stored only for dumps. `expression` is its list of expressions as `ROW(…)`."""
 
     id: int
     name: str
@@ -258,7 +257,7 @@ class Datum(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class PartitionBound(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The keys that a partition takes: `values`; those from there to below `upper`; those of a hash; or all others."""
+    """A partition's bound: a list (`values`), a range (from `values` to below `upper`), a hash, or DEFAULT."""
 
     values: tuple[Datum, ...] = ()
     upper: tuple[Datum, ...] = ()
@@ -271,7 +270,7 @@ class PartitionBound(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def is_rowid(column: ColumnDesc) -> bool:
-    """Whether it is the hidden key of a table without a primary one."""
+    """Whether the column is the hidden row id of a table without a primary key."""
     return column.hidden and column.generated is None
 
 
@@ -306,35 +305,34 @@ class TableDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="table"):
 
     triggers: tuple[TriggerDesc, ...] = ()
     is_column_type: bool = False
-    """Whether a column has, or had, its row type: only then does a change of it look for others."""
+    """Whether any column has or had the table's row type. Only then does ALTER TABLE search for such columns."""
     populated: bool = True
-    """False of a materialized view WITH NO DATA: it is not read, for it would seem to be empty."""
+    """False for a materialized view WITH NO DATA, which may not be read because it would seem empty."""
     statistics: tuple[StatisticsDesc, ...] = ()
     parent_ids: tuple[int, ...] = ()
     child_ids: tuple[int, ...] = ()
-    """See `families`."""
+    """The ids of the partitions or inheritance children (see `inheritance`)."""
     strategy: str = ""
-    """Of a partitioned table: "range", "list" or "hash"."""
+    """For a partitioned table, "range", "list" or "hash"."""
     partition_key: tuple[KeyPart, ...] = ()
     bound: PartitionBound | None = None
-    """Of a partition."""
     ancestor_is_referenced: bool = msgspec.field(default=False, name="referenced_above")
-    """Of a partition: whether a foreign key refers to a table above it."""
+    """For a partition, whether a foreign key references one of its ancestors."""
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     policies: tuple[PolicyDesc, ...] = ()
     row_security: bool = False
     forces_row_security: bool = False
-    """Whether the policies hold for its owner too."""
+    """Whether row-level security policies also apply to the owner."""
 
     @property
     def index_ids(self) -> list[tuple[int, int]]:
-        """Where its data is: its id with that of each index."""
+        """Return (table id, index id) for each index that stores the table's data."""
         return [(self.id, index.id) for index in (self.primary, *self.indexes)]
 
     @property
     def named_indexes(self) -> tuple[IndexDesc, ...]:
-        """Those that people made."""
+        """Return the user-visible indexes, which exclude the primary index over a hidden row id."""
         return (self.primary, *self.indexes) if self.has_primary_key else self.indexes
 
     def referenced_index(self, positions: Collection[int]) -> IndexDesc | None:
@@ -374,7 +372,7 @@ class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequenc
     owner_table_id: int = 0
     owner_position: int = -1
     min_value: int | None = None
-    """None: 1, or of a descending one the least bigint."""
+    """None means 1, or the smallest bigint for a descending sequence."""
     cycle: bool = False
     cache: int = 1
     comment: str = ""
@@ -383,15 +381,13 @@ class SequenceDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="sequenc
 
     @property
     def lowest(self) -> int:
-        """The least value it gives."""
+        """Return the sequence's minimum value."""
         if self.min_value is not None:
             return self.min_value
         return 1 if self.increment > 0 else -(2**63)
 
 
 class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
-    """A view."""
-
     id: int
     database_id: int
     schema_id: int
@@ -404,7 +400,7 @@ class ViewDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="view"):
     options: tuple[tuple[str, str], ...] = ()
     """`check_option` and others of WITH (…)."""
     writable: tuple[int, ...] = ()
-    """For the information schema: the columns that could be assigned, without a trigger, when it was made."""
+    """The columns that were updatable without a trigger when the view was created, for the information schema."""
     triggers: tuple[TriggerDesc, ...] = ()
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
@@ -422,11 +418,11 @@ EXTENSIONS: Final = {
     "pg_trgm": "1.6",
     "btree_gist": "1.7",
 }
-"""Those whose functions are built in, and PostgreSQL's versions of them."""
+"""The extensions whose functions are built in, with their versions in PostgreSQL."""
 
 
 class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a parameter is in new sessions of a database or role. `role_id`: in the database, for this role only."""
+    """A parameter's default in new sessions of a database or role. `role_id` limits a database's to one role."""
 
     name: str
     value: str
@@ -434,8 +430,6 @@ class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="database"):
-    """A database."""
-
     id: int
     name: str
     owner_id: int = ROOT_ROLE_ID
@@ -458,13 +452,13 @@ class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
     name: str
     owner_id: int = ROOT_ROLE_ID
     database_id: int = 0
-    """0: of all."""
+    """0 means that the schema exists in all databases."""
     comment: str = ""
     acl: Acl | None = None
 
 
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
-    """In a role; kept by the member."""
+    """A membership in a role, stored in the member's descriptor."""
 
     role_id: int
     grantor_id: int = ROOT_ROLE_ID
@@ -472,7 +466,7 @@ class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class RoleDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="role"):
-    """A role. The defaults are those of the two that a cluster begins with, which are stored without these fields."""
+    """A role. The defaults describe the two bootstrap roles, which are stored without these fields."""
 
     id: int
     name: str
@@ -486,15 +480,15 @@ class RoleDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="role"):
     bypassrls: bool = True
     connection_limit: int = -1
     verifier: str = ""
-    """What a password is tested by (`rights.verifiers`)."""
+    """The password verifier (`acl.verifiers`)."""
     valid_until: int | None = None
-    """Of the password; a value of TIMESTAMPTZ."""
+    """The password's expiry, as a TIMESTAMPTZ value."""
     memberships: tuple[Membership, ...] = ()
     comment: str = ""
 
 
 def plain_role(role_id: int, name: str, *member_of: int) -> RoleDesc:
-    """One that may do nothing by itself."""
+    """Return a role that has no privileges of its own."""
     powers = ("superuser", "login", "createrole", "createdb", "replication", "bypassrls")
     none: dict[str, Any] = dict.fromkeys(powers, False)
     return RoleDesc(role_id, name, memberships=tuple(map(Membership, member_of)), **none)
@@ -517,11 +511,11 @@ BUILT_IN_ROLES: Final = {
         plain_role(SIGNAL_BACKEND_ID, "pg_signal_backend"),
     )
 }
-"""PostgreSQL's predefined ones, under their oids. They are not stored, and never change."""
+"""PostgreSQL's predefined roles by oid. They are not stored, and never change."""
 
 
 class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A value of an enumerated type: what rows hold is the number, whose order is the labels'."""
+    """An enum value. Rows store the number, and the numbers sort in the order of the labels."""
 
     number: int
     name: str
@@ -541,9 +535,9 @@ class TypeDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="type"):
     not_null: bool = False
     default: Definition | None = None
     checks: tuple[CheckDesc, ...] = ()
-    """Over one column, `value`."""
+    """A domain's constraints, over a single column named `value`."""
     domain_id: int = 0
-    """Of a domain over another one."""
+    """For a domain over another domain, the id of that domain."""
     composite: bool = False
     columns: tuple[ColumnDesc, ...] = ()
     """The attributes, whose positions are never reused."""
@@ -569,14 +563,14 @@ class ArgumentDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Callee(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A user's function by its id, or one of the system's by its name."""
+    """A reference to a user-defined function by id, or to a built-in function by name."""
 
     function_id: int = 0
     name: str = ""
 
 
 class AggregateDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How a user's aggregate is computed. With `extra`, `final` gets a NULL for each argument too."""
+    """The definition of a user-defined aggregate. With `extra`, `final` also gets a NULL for each argument."""
 
     state_oid: int
     step: Callee
@@ -586,7 +580,7 @@ class AggregateDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="function"):
-    """A function or procedure. Its schema, name and the types of its inputs tell it from all others."""
+    """A function or procedure, identified by its schema, name and input types."""
 
     id: int
     database_id: int
@@ -618,17 +612,15 @@ class FunctionDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="functio
 
     @property
     def inputs(self) -> list[ArgumentDesc]:
-        """What it is given."""
         return [argument for argument in self.arguments if argument.mode in "ibv"]
 
     @property
     def outputs(self) -> list[ArgumentDesc]:
-        """The parameters that make its result."""
         return [argument for argument in self.arguments if argument.mode in "obt"]
 
     @property
     def kind(self) -> str:
-        """As messages call it."""
+        """Return the routine's kind as error messages spell it."""
         return "procedure" if self.procedure else "aggregate" if self.aggregate else "function"
 
 
@@ -643,10 +635,8 @@ _decoder: msgspec.msgpack.Decoder[Descriptor] = msgspec.msgpack.Decoder(
 
 
 def encode_descriptor(descriptor: Descriptor) -> bytes:
-    """The stored form."""
     return _encoder.encode(descriptor)
 
 
 def decode_descriptor(data: bytes) -> Descriptor:
-    """Inverse of `encode_descriptor`."""
     return _decoder.decode(data)

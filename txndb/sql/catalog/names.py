@@ -1,4 +1,4 @@
-"""Catalogue names to oids and back, for the reg* types."""
+"""Resolves catalog names to oids and back, for the reg* types."""
 
 from __future__ import annotations
 
@@ -30,12 +30,11 @@ INFORMATION_SCHEMA_OID = 13000
 
 
 def quote_identifier(name: str) -> str:
-    """The name as it can be read back."""
     return quote_ident(name)
 
 
 def split_name(text: str) -> list[str]:
-    """The parts of a possibly qualified and quoted name, folded."""
+    """Split a possibly qualified and quoted name into its case-folded parts."""
     parts: list[str] = []
     at = 0
     while True:
@@ -49,13 +48,13 @@ def split_name(text: str) -> list[str]:
 
 
 def by_oid(context: CatalogContext, oid: int) -> Descriptor | None:
-    """What a number from a statement means: nothing of another database, which may be closed to the role."""
+    """Look up an oid that a statement supplied. Other databases' objects are hidden, as the role may lack access."""
     found = context.catalog.by_id(oid)
     return found if getattr(found, "database_id", 0) in (0, context.info.database_id) else None
 
 
 def find_stored_type(context: CatalogContext, parts: Sequence[str]) -> TypeDesc | None:
-    """The type of a name, in its schema or along the search path."""
+    """Find a user-defined type in the named schema or on the search path."""
     catalog, info = context.catalog, context.info
     for schema in (parts[-2],) if len(parts) > 1 else info.search_path:
         found = catalog.schema(schema, info.database_id)
@@ -76,7 +75,7 @@ def stored_type_name(context: CatalogContext, oid: int) -> str | None:
 
 
 def type_is_visible(context: CatalogContext, oid: int) -> bool:
-    """Whether its name alone means it."""
+    """Whether the type's unqualified name resolves to it."""
     stored = by_oid(context, type_owner(oid)) if oid >= USER_TYPES else None
     if stored is None:
         return True
@@ -86,13 +85,12 @@ def type_is_visible(context: CatalogContext, oid: int) -> bool:
 
 
 class CatalogNames:
-    """`Names` of the types package over a session's catalogue; the context's catalogue may change under it."""
+    """Implements `types.context.Names` over a session's catalog, which may change between calls."""
 
     def __init__(self, context: CatalogContext) -> None:
         self.context = context
 
     def oid_of(self, kind: str, name: str) -> int:
-        """The oid of a name of that kind."""
         if name.isdigit():
             return int(name)
         if name == "-":
@@ -119,7 +117,7 @@ class CatalogNames:
         raise self._no_function(name)
 
     def _functions(self, text: str) -> list[FunctionDesc]:
-        """The users' functions of a name, and of the types in parentheses if there are any."""
+        """Find the user-defined functions of a name, and of the argument types in parentheses if there are any."""
         catalog, info = self.context.catalog, self.context.info
         name, typed, rest = text.partition("(")
         parts = split_name(name)
@@ -151,7 +149,7 @@ class CatalogNames:
         return as_fields(attributes_of(self.context.catalog, oid))
 
     def enum_number(self, oid: int, label: str) -> int:
-        """The value of an enumerated type that a label means; 22P02 for none."""
+        """Return the value of an enum label; raises 22P02 for an unknown label."""
         found = self.context.catalog.type_by_oid(oid)
         for known in found.labels if found is not None else ():
             if known.name == label:
@@ -164,7 +162,6 @@ class CatalogNames:
         return [label.number for label in found.labels] if found is not None else []
 
     def enum_label(self, oid: int, number: int) -> str:
-        """The label of a value."""
         found = self.context.catalog.type_by_oid(oid)
         for known in found.labels if found is not None else ():
             if known.number == number:

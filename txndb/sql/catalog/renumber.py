@@ -1,4 +1,4 @@
-"""Descriptors under other ids. A field holds ids, or oids of types, by its name."""
+"""Rewrites the ids in descriptors. A field's name determines whether it holds ids or type oids."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def holds_ids(field: str) -> bool:
 
 
 def renumbered(value: T, new_id: Callable[[int], int], field: str = "") -> T:
-    """A descriptor, or a field of one."""
+    """Return a descriptor, or one of its fields, with the ids mapped by `new_id`."""
     made: Any = value
     if isinstance(value, msgspec.Struct):
         fields = {name: renumbered(getattr(value, name), new_id, name) for name in value.__struct_fields__}
@@ -34,7 +34,7 @@ def renumbered(value: T, new_id: Callable[[int], int], field: str = "") -> T:
 
 
 def ids_in(descriptor: Descriptor) -> list[int]:
-    """Its own, its parts', and those of all that it refers to; none that is built in."""
+    """Return the ids of the descriptor, its parts and the objects it references, except built-in ones."""
     found = set()
 
     def note(one: int) -> int:

@@ -1,6 +1,6 @@
 """Composite types: those of CREATE TYPE … AS (…), and the row types of tables and views.
 
-A `SqlType` of one is its oid alone; what its fields are is looked up here, and so noted (rule D9).
+Their `SqlType` holds only the oid. Fields are looked up here, which adds them to the read set (rule D9).
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ Fields = tuple[tuple[str, SqlType], ...]
 
 
 def row_type_of(owner: TableDesc | ViewDesc | TypeDesc) -> SqlType:
-    """The type of its rows."""
     return type_by_oid(ROW_TYPES + 2 * owner.id)
 
 
@@ -37,17 +36,17 @@ def attributes_of(catalog: Catalog, oid: int) -> list[ColumnDesc]:
 
 
 def as_fields(columns: Iterable[ColumnDesc]) -> Fields:
-    """Their names and types."""
+    """Return the names and types of the columns."""
     return tuple((c.name, type_by_oid(c.type_oid).with_typmod(c.typmod)) for c in columns)
 
 
 def fields_of(catalog: Catalog, type_: SqlType) -> Fields:
-    """The fields of a row value of that type; () where they are not known, or it is none."""
+    """Return the fields of a row type, or () if they are unknown or the type is not a row type."""
     return as_fields(attributes_of(catalog, type_.oid)) if type_.category == "C" else type_.fields
 
 
 def stored_fields(catalog: Catalog, oid: int, within: tuple[int, ...] = ()) -> tuple[ColumnDesc, ...]:
-    """`ColumnDesc.fields` for a column of that type; 42P16 where it holds one of the types it is `within`."""
+    """Return `ColumnDesc.fields` for a column of the type; raises 42P16 if it contains one of the types `within`."""
     if oid < ROW_TYPES:
         return ()
     attributes = attributes_of(catalog, oid)
@@ -84,7 +83,7 @@ def find_row_type(catalog: Catalog, info: SessionInfo, parts: Sequence[str]) -> 
 
 
 def schemas_for(info: SessionInfo, parts: Sequence[str]) -> tuple[str, ...]:
-    """Where a name is looked for."""
+    """Return the schemas in which to look up a name."""
     if len(parts) == 1:
         return info.search_path
     return (info.temporary if parts[-2] == "pg_temp" else parts[-2],)

@@ -1,4 +1,4 @@
-"""How functions and their types are spelled: in messages, and in the system catalogue."""
+"""Formats function signatures and type names for messages and the system catalog."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def qualified(
 
 
 def argument_oid(catalog: Catalog, argument: ArgumentDesc | ColumnDesc) -> int:
-    """The type as it was declared: a domain, or an array of one, where the values are of the type below."""
+    """Return the declared type's oid. For a domain or an array of one, this is not the type of the values."""
     domain = catalog.by_id(argument.domain_id) if argument.domain_id else None
     return (
         domain.oid + (domain.base_oid != argument.type_oid)
@@ -37,7 +37,7 @@ def argument_oid(catalog: Catalog, argument: ArgumentDesc | ColumnDesc) -> int:
 
 
 def argument_type(catalog: Catalog, argument: ArgumentDesc, path: Sequence[str] = ("public",)) -> str:
-    """The name of that."""
+    """Return the name of an argument's declared type."""
     oid = argument_oid(catalog, argument)
     owner = catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
     if isinstance(owner, TypeDesc | TableDesc | ViewDesc):
@@ -46,6 +46,6 @@ def argument_type(catalog: Catalog, argument: ArgumentDesc, path: Sequence[str] 
 
 
 def signature_of(catalog: Catalog, function: FunctionDesc, path: Sequence[str] = ("public",)) -> str:
-    """`name(type,type)`."""
+    """Format a function as `name(type,type)`."""
     inputs = ",".join(argument_type(catalog, argument, path) for argument in function.inputs)
     return f"{qualified(catalog, function, path)}({inputs})"

@@ -44,7 +44,7 @@ _SEQUENCE: Final = SYSTEM + b"\x05"
 _GARBAGE: Final = SYSTEM + b"\x06"
 HOLDS: Final = SYSTEM + b"\x0fholds"
 BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
-"""The span of the counter of hidden keys, the descriptors and the sequences."""
+"""The key span of the row id counter, the descriptors and the sequences."""
 
 BLOCK_ATTEMPTS_MAX: Final = 100
 CHANGE_LOG_VERSIONS: Final = 256
@@ -54,7 +54,6 @@ CHANGE_LOG_IDS_MAX: Final = 10_000
 
 
 def descriptor_key(object_id: int) -> bytes:
-    """The row of a descriptor."""
     return _DESCRIPTOR + object_id.to_bytes(8, "big")
 
 
@@ -63,33 +62,30 @@ def is_descriptor_key(key: bytes) -> bool:
 
 
 def sequence_key(sequence_id: int) -> bytes:
-    """The row of a sequence's next value."""
+    """Return the key that stores a sequence's next value."""
     return _SEQUENCE + sequence_id.to_bytes(8, "big")
 
 
 def garbage_key(table_id: int, index_id: int) -> bytes:
-    """The row that says: no descriptor names the data of this index any more."""
+    """Return the key that marks an index's data as garbage, which no descriptor references any more."""
     return _GARBAGE + table_id.to_bytes(8, "big") + index_id.to_bytes(8, "big")
 
 
 def garbage_span() -> tuple[bytes, bytes]:
-    """All garbage rows."""
     return _GARBAGE, _GARBAGE + b"\xff"
 
 
 def parse_garbage_key(key: bytes) -> tuple[int, int]:
-    """(table id, index id) of a garbage row."""
+    """Return the table id and index id in a garbage key."""
     rest = key[len(_GARBAGE) :]
     return int.from_bytes(rest[:8], "big"), int.from_bytes(rest[8:16], "big")
 
 
 def encode_counter(value: int) -> bytes:
-    """A stored counter."""
     return msgspec.msgpack.encode(value)
 
 
 def decode_counter(data: bytes) -> int:
-    """Inverse of `encode_counter`."""
     return msgspec.msgpack.decode(data, type=int)
 
 
@@ -109,8 +105,8 @@ def bootstrap_rows() -> list[tuple[bytes, bytes]]:
 
 
 async def read_version(view: ReadView) -> int:
-    """The catalogue's version at the view; in a transaction under a shared lock. Raises 22023 for a view of the time
-    before there was one."""
+    """Read the catalog version, under a shared lock if the view is a transaction. Raises 22023 if the view is older
+    than the first version."""
     (data,) = await view.get([VERSION_KEY])
     if data is None:
         raise sql_error("22023", "the database did not exist at that time")
@@ -167,7 +163,7 @@ def write_changes(txn: Txn, put: Iterable[Descriptor], dropped: Iterable[int]) -
 
 
 async def raise_version(txn: Txn) -> int:
-    """Write version + 1; returns it."""
+    """Increment the catalog version, and return the new version."""
     (data,) = await txn.get([VERSION_KEY], Lock.EXCLUSIVE)
     if data is None:
         raise InternalError("the catalogue has no version row: the cluster was not bootstrapped")
@@ -177,7 +173,7 @@ async def raise_version(txn: Txn) -> int:
 
 
 async def take_block(kv: KV, key: bytes, count: int, first: int) -> int:
-    """Add `count` to the counter at `key` (first value `first`) in a transaction of its own; the value before."""
+    """Add `count` to the counter at `key` (initially `first`) in a separate transaction; return the old value."""
 
     async def add(txn: Txn) -> int:
         (data,) = await txn.get([key], Lock.EXCLUSIVE)
@@ -191,5 +187,5 @@ async def take_block(kv: KV, key: bytes, count: int, first: int) -> int:
 
 
 async def allocate_ids(kv: KV, count: int) -> int:
-    """The first of `count` fresh object ids."""
+    """Allocate `count` consecutive object ids, and return the first."""
     return await take_block(kv, NEXT_ID_KEY, count, FIRST_USER_ID)

@@ -1,6 +1,6 @@
-"""Virtual tables: relations computed from the catalogue (pg_catalog, information_schema), planned as in-memory scans.
+"""Virtual tables: relations computed from the catalog (pg_catalog, information_schema), planned as in-memory scans.
 
-A registry maps (schema, name) to a `VirtualTable`. Its rows are made once per scan, from the catalogue of the statement
+A registry maps (schema, name) to a `VirtualTable`. Its rows are made once per scan, from the catalog of the statement
 and what the session knows; nothing is read from storage.
 """
 
@@ -31,10 +31,10 @@ class SessionParameters(Protocol):
         """The value as SHOW prints it; 42704 for an unknown one."""
 
     def described(self) -> list[tuple[str, str, str, bool]]:
-        """(name, value in its unit, default, whether it is fixed) of all, by name."""
+        """List (name, value in its unit, default, whether it is fixed) for all parameters, sorted by name."""
 
     def set_config(self, name: str, value: str | None, local: bool) -> str:
-        """SET [LOCAL]; the new value."""
+        """Run SET [LOCAL], and return the new value."""
 
 
 class NotifyInbox(Protocol):
@@ -103,7 +103,7 @@ _SET_BY_SESSION: Final[Any] = None
 
 
 class SessionInfo(msgspec.Struct):
-    """What functions and virtual tables may know of the session."""
+    """The session state that functions and virtual tables can access."""
 
     user: str
     database: str
@@ -113,40 +113,40 @@ class SessionInfo(msgspec.Struct):
     application_name: str = ""
     backend_pid: int = 0
     incarnation: int = 0
-    """Of its node."""
+    """The incarnation of the session's node."""
     temporary: str = ""
-    """The schema of its temporary tables, once it has some."""
+    """The session's temporary schema, once it has created one."""
     parameters: SessionParameters | None = None
     inbox: NotifyInbox = _SET_BY_SESSION
     locks: SessionLocks = _SET_BY_SESSION
     prepared: Callable[[], Iterable[tuple[str, str, int, list[int], bool]]] | None = None
-    """Its prepared statements: name, text, time, types of the parameters, whether PREPARE made it."""
+    """Lists the prepared statements: name, text, time, parameter types, and whether PREPARE created it."""
     cursors: Callable[[], Iterable[tuple[str, str, bool, bool, bool, int]]] = tuple
-    """Its cursors and portals, as pg_cursors shows them."""
+    """Lists the cursors and portals, as pg_cursors shows them."""
     running: RunningTransaction | None = None
     sessions: ClusterSessions = _SET_BY_SESSION
     survey: ClusterActivity = msgspec.field(default_factory=ClusterActivity)
-    """What they did when it last asked."""
+    """The activity of the cluster's sessions when this session last fetched it."""
     last_values: dict[int, int] = {}
     """The last value of each sequence that was used, as pg_sequences last read them."""
     progress: IndexProgress | None = None
-    """Of its CREATE INDEX CONCURRENTLY."""
+    """The progress of the session's CREATE INDEX CONCURRENTLY."""
     copying: CopyProgress | None = None
     role_id: int = ROOT_ROLE_ID
-    """Of `user`, the current user, whose rights count."""
+    """The role id of `user`, the current user, whose privileges are checked."""
     session_role_id: int = ROOT_ROLE_ID
     row_security: bool = True
-    """False: a statement that policies would restrict is refused."""
+    """If False, a statement that policies would restrict is refused."""
     rights_key: str = ""
-    """These three, for the keys of what is planned."""
+    """The three fields above, encoded for plan cache keys."""
     identity: RoleSwitcher = _SET_BY_SESSION
 
     def authority(self, catalog: Catalog) -> AclChecker:
-        """What the current user may."""
+        """Return the privilege checker for the current user."""
         return AclChecker(catalog, self.database_id, self.role_id)
 
     def usable(self, catalog: Catalog, schemas: tuple[str, ...]) -> tuple[str, ...]:
-        """Without those in which the current user may not look for names."""
+        """Return the schemas on which the current user has USAGE."""
         if self.role_id == ROOT_ROLE_ID:
             return schemas
         may = self.authority(catalog)
@@ -159,7 +159,7 @@ class SessionInfo(msgspec.Struct):
         )
 
     def schemas_to_search(self, catalog: Catalog, given: str | None, position: int = 0) -> tuple[str, ...]:
-        """For a name with that schema, or without one; 42501 for a schema that may not be used."""
+        """Return the schemas to search for a name qualified by `given`, if any; raises 42501 without USAGE."""
         if given is None:
             return self.usable(catalog, self.search_path)
         found = self.usable(catalog, (self.temporary if given == "pg_temp" else given,))
@@ -170,7 +170,7 @@ class SessionInfo(msgspec.Struct):
         return found
 
     def path_to_keep(self, catalog: Catalog) -> tuple[str, ...]:
-        """The search path for a kept text: no schema that is made or granted later changes what that means."""
+        """Return the search path for a stored definition. Schemas created or granted later cannot affect it."""
         return tuple(
             one
             for one in self.usable(catalog, self.search_path)
@@ -178,26 +178,24 @@ class SessionInfo(msgspec.Struct):
         )
 
     def search_along(self, path: tuple[str, ...]) -> None:
-        """Set the path. Temporary tables are looked for where it says `pg_temp`, else first."""
+        """Set the search path. The temporary schema is searched where `pg_temp` appears, or else first."""
         at = path.index("pg_temp") if "pg_temp" in path else 0
         self.search_path = (*path[:at], self.temporary, *path[at:]) if self.temporary else path
 
 
 class VirtualColumn(msgspec.Struct, frozen=True):
-    """A column of a virtual table."""
-
     name: str
     type_oid: int
     not_null: bool = False
     hidden: bool = False
-    """Not in `*`, only by name (system columns); after the others."""
+    """A system column is hidden from `*`, and comes after the other columns."""
 
 
 Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Any, ...]]]
 
 
 INTERNAL: Final = "txndb_internal"
-"""The schema that shows the cluster itself. Not public: the borders of ranges are values of rows."""
+"""The schema that describes the cluster. It is not public, because range boundaries reveal row values."""
 _SECRET: Final = words(
     """pg_authid pg_shadow pg_statistic pg_statistic_ext_data pg_user_mapping pg_largeobject pg_hba_file_rules
     pg_ident_file_mappings pg_file_settings pg_config pg_shmem_allocations pg_backend_memory_contexts"""
@@ -205,7 +203,7 @@ _SECRET: Final = words(
 
 
 class VirtualTable(msgspec.Struct, frozen=True, eq=False):
-    """A relation computed from the catalogue. `oid` as PostgreSQL's where clients know it."""
+    """A relation computed from the catalog. `oid` matches PostgreSQL's where clients rely on it."""
 
     name: str
     schema: str
@@ -213,15 +211,15 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     rows: Rows
     oid: int = 0
     of_cluster: bool = False
-    """Its rows are made of `SessionInfo.survey`, for which all nodes are asked."""
+    """Whether the rows come from `SessionInfo.survey`, which must be fetched from all nodes."""
     of_sequences: bool = False
-    """Its rows show `SessionInfo.last_values`, for which the counters are read."""
+    """Whether the rows show `SessionInfo.last_values`, for which the sequence counters must be read."""
     fetch: Callable[[Catalog], Awaitable[list[tuple[Any, ...]]]] | None = None
-    """In place of `rows`, where these have to be waited for."""
+    """Replaces `rows` for a table whose rows must be awaited."""
 
     @property
     def is_public(self) -> bool:
-        """Whether others than superusers may read it: none of txndb's own is."""
+        """Whether non-superusers may read the table. No txndb-specific table is public."""
         return (
             self.schema in ("pg_catalog", "information_schema")
             and self.name not in _SECRET
@@ -230,7 +228,7 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
 
 
 class CatalogContext(msgspec.Struct, eq=False):
-    """What a function that needs the catalogue gets as its first argument."""
+    """The first argument of a function that needs the catalog."""
 
     catalog: Catalog
     info: SessionInfo
@@ -238,7 +236,7 @@ class CatalogContext(msgspec.Struct, eq=False):
     virtual: VirtualSchemas = msgspec.field(default_factory=lambda: VirtualSchemas())
 
     def must_have(self, found: Owned, any_of: str) -> None:
-        """A right that is asked for with every row: it is decided once for a catalogue."""
+        """Check a privilege that is needed for every row. The result is cached per catalog."""
         if self.info.role_id == ROOT_ROLE_ID:
             return
         key = ("right", self.info.role_id, self.info.database_id, found.id, any_of)
@@ -264,7 +262,7 @@ def session_of(env: EvalContext) -> CatalogContext:
 
 
 class CatalogFunction(msgspec.Struct, frozen=True, eq=False):
-    """A scalar function over the catalogue, e.g. pg_get_userbyid(oid): `fn(context, *args)`.
+    """A scalar function over the catalog, e.g. pg_get_userbyid(oid): `fn(context, *args)`.
 
     `arg_oids` are exact (arguments are coerced to them); several of one name are overloads by number of arguments.
     A strict function is not called with a NULL argument. With `columns` it returns a set: `fn` gives a list of tuples.
@@ -279,7 +277,7 @@ class CatalogFunction(msgspec.Struct, frozen=True, eq=False):
     columns: tuple[VirtualColumn, ...] = ()
     with_env: bool = False
     volatile: bool = False
-    """Each call counts, and may have to wait."""
+    """A volatile function is evaluated at every call, and may have to wait."""
 
     @property
     def reads_catalog(self) -> bool:
@@ -302,7 +300,7 @@ def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class NameSource(Protocol):
-    """Names of what is not in the stored catalogue: functions, and how relations are qualified."""
+    """Resolves built-in function names, which are not in the stored catalog, and qualifies relation names."""
 
     def oid_of(self, kind: str, name: str) -> int:
         """The oid of a regproc or regprocedure."""
@@ -312,7 +310,7 @@ class NameSource(Protocol):
 
 
 class VirtualSchemas:
-    """The registry of virtual tables and catalogue functions: filled when a node is composed, constant afterwards."""
+    """The registry of virtual tables and catalog functions: filled when a node is composed, constant afterwards."""
 
     def __init__(
         self, tables: Sequence[VirtualTable] = (), functions: Sequence[CatalogFunction] = ()
@@ -326,21 +324,18 @@ class VirtualSchemas:
             self.register_function(function)
 
     def register_function(self, function: CatalogFunction) -> None:
-        """Add one function."""
         self._functions[function.name, len(function.arg_oids)] = function
 
     def find_function(self, name: str, arg_count: int) -> CatalogFunction | None:
-        """The catalogue function of that name and number of arguments."""
+        """The catalog function of that name and number of arguments."""
         return self._functions.get((name, arg_count))
 
     def register(self, table: VirtualTable) -> None:
-        """Add one table."""
         self._tables[table.schema, table.name] = table
 
     def find(self, schema: str, name: str) -> VirtualTable | None:
-        """The virtual table of that schema and name."""
         return self._tables.get((schema, name))
 
     def tables(self) -> list[VirtualTable]:
-        """Those that the catalogue lists, in order of registration."""
+        """Return the tables that the system catalog lists, in order of registration."""
         return [table for table in self._tables.values() if table.schema != INTERNAL]

@@ -1,5 +1,5 @@
-"""The part of the syntax tree that queries and data changes are made of: names, types, expressions, FROM, SELECT,
-INSERT, UPDATE, DELETE. Read it through `ast`, whose head states the invariants."""
+"""The syntax tree nodes of queries and DML: names, types, expressions, FROM, SELECT, INSERT, UPDATE, DELETE. Import
+them through `ast`, whose docstring states the invariants."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ BUILT_IN = -1
 
 
 class Expr(Node, frozen=True, eq=False):
-    """Anything that has a value."""
+    """Base of all expressions."""
 
 
 class Statement(Node, frozen=True, eq=False, kw_only=True):
@@ -48,7 +48,7 @@ class Name(Node, frozen=True, eq=False):
 
     parts: tuple[str, ...]
     only: bool = False
-    """Whether a table is meant without its children."""
+    """Whether ONLY excludes the table's children."""
     oid: int = 0
     """In syntax that is restored from a stored definition, the id of the object. The binder then ignores the name."""
 
@@ -113,7 +113,7 @@ class Param(Expr, frozen=True, eq=False):
 
 
 class ColumnRef(Expr, frozen=True, eq=False):
-    """`a`, `t.a`, `s.t.a`: also a whole-row reference `t`, which only the binder can tell."""
+    """`a`, `t.a` or `s.t.a`. It may also be a whole-row reference `t`, which only the binder can recognize."""
 
     parts: tuple[str, ...]
     nth: int = 0
@@ -308,7 +308,7 @@ class NamedArg(Expr, frozen=True, eq=False):
 
 
 class FrameBound(Node, frozen=True, eq=False):
-    """Where a window's frame begins or ends; `offset` is that of `5 PRECEDING`."""
+    """The start or end of a window frame; `offset` is the 5 in `5 PRECEDING`."""
 
     kind: Lit["UNBOUNDED", "CURRENT", "OFFSET"]
     preceding: bool = True
@@ -316,7 +316,7 @@ class FrameBound(Node, frozen=True, eq=False):
 
 
 class Frame(Node, frozen=True, eq=False):
-    """Which rows around the current one a window function sees. `end` None: not written, up to the current row."""
+    """A window frame. If `end` is None, the frame ends at the current row."""
 
     mode: Lit["RANGE", "ROWS", "GROUPS"]
     start: FrameBound
@@ -325,7 +325,7 @@ class Frame(Node, frozen=True, eq=False):
 
 
 class WindowSpec(Node, frozen=True, eq=False):
-    """What follows OVER, or an item of WINDOW. `base` is the window that it builds on, or with `named` is."""
+    """The definition after OVER or in WINDOW. It extends the window `base`, or with `named` just refers to it."""
 
     base: str | None = None
     partition_by: tuple[Expr, ...] = ()
@@ -422,7 +422,7 @@ class SubqueryRef(FromItem, frozen=True, eq=False):
 
 
 class ColumnType(Node, frozen=True, eq=False):
-    """A column that a query defines for a function's rows."""
+    """An item of the column definition list of a function in FROM."""
 
     name: str
     type: TypeName
@@ -436,7 +436,7 @@ class FunctionRef(FromItem, frozen=True, eq=False):
     lateral: bool = False
     ordinality: bool = False
     beside: tuple[FunctionCall, ...] = ()
-    """More functions that advance together with the first, the shorter padded with NULL."""
+    """Further functions that advance together with the first. Shorter results are padded with NULL."""
     definitions: tuple[ColumnType, ...] = ()
     """`AS x(a int, b text)`."""
 
@@ -480,20 +480,20 @@ class Cycle(Node, frozen=True, eq=False):
 
 
 class CommonTable(Node, frozen=True, eq=False):
-    """One WITH item; the query may be a data-changing statement. `materialized` None: not said."""
+    """One WITH item, whose query may be DML. `materialized` is None if it was not specified."""
 
     name: str
     columns: tuple[str, ...]
     query: Query | Insert | Update | Delete
     materialized: bool | None = None
     recursive: bool = False
-    """It may name itself and the others of its WITH."""
+    """A recursive CTE may reference itself and the other items of its WITH."""
     search: Search | None = None
     cycle: Cycle | None = None
 
 
 class Into(Node, frozen=True, eq=False):
-    """SELECT … INTO: the table that is made."""
+    """The table that SELECT … INTO creates."""
 
     name: Name
     persistence: Lit["PERMANENT", "UNLOGGED", "TEMPORARY"] = "PERMANENT"
@@ -513,7 +513,7 @@ class Select(Node, frozen=True, eq=False):
     """AS OF SYSTEM TIME, after FROM."""
     windows: tuple[NamedWindow, ...] = ()
     into: Into | None = None
-    """Of a statement's own SELECT only: the parser makes CREATE TABLE AS of it."""
+    """Allowed only in a top-level SELECT, which the parser turns into CREATE TABLE AS."""
 
 
 class Values(Node, frozen=True, eq=False):
@@ -540,7 +540,7 @@ class SetOperation(Node, frozen=True, eq=False):
 
 
 class Query(Statement, frozen=True, eq=False):
-    """A SELECT, VALUES, TABLE t (as SELECT *) or set operation with what applies to its result."""
+    """A SELECT, VALUES, TABLE t (as SELECT *) or set operation, with the clauses that apply to its result."""
 
     body: QueryBody
     with_: tuple[CommonTable, ...] = ()
@@ -565,7 +565,7 @@ class Assignment(Node, frozen=True, eq=False):
     multiple: bool = False
     """Written in the parenthesised form."""
     target: Expr | None = None
-    """`a[1] = e`: what of the column is assigned."""
+    """In `a[1] = e`, the part of the column that is assigned."""
 
 
 class IndexElement(Node, frozen=True, eq=False):
@@ -589,7 +589,7 @@ class OnConflict(Node, frozen=True, eq=False):
 
 
 class Insert(Statement, frozen=True, eq=False):
-    """`source` None: DEFAULT VALUES. `columns` () : not given."""
+    """INSERT. `source` is None for DEFAULT VALUES, and `columns` is () without a column list."""
 
     table: Name
     alias: str | None
@@ -601,7 +601,7 @@ class Insert(Statement, frozen=True, eq=False):
     with_: tuple[CommonTable, ...] = ()
     overriding: Lit["SYSTEM", "USER"] | None = None
     parts: tuple[Expr | None, ...] = ()
-    """By column, where any is `a[1]` or `a.f`: what of it is given."""
+    """If any column is written as `a[1]` or `a.f`, the assigned part of each column."""
 
 
 class Update(Statement, frozen=True, eq=False):

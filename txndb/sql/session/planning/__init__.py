@@ -1,1 +1,1 @@
-"""From a statement's text to its plan."""
+"""Turns a statement's text into a compiled plan."""

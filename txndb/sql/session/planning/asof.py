@@ -1,4 +1,4 @@
-"""AS OF SYSTEM TIME: the expression's value as a timestamp of the key space."""
+"""Evaluates the expression of AS OF SYSTEM TIME to an MVCC timestamp."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ EPOCH_2000_US = 946_684_800_000_000
 def as_of_timestamp(
     services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Any]
 ) -> Timestamp:
-    """'-10s' (an interval back from now), a timestamp with time zone, or a number of microseconds since 1970;
-    or one of the two functions for reads at followers."""
+    """Evaluate an interval relative to now ('-10s'), a timestamp with time zone, a number of microseconds since 1970,
+    or one of the two follower read functions."""
     if _is_call(node, "follower_read_timestamp", 0):
         return services.admin.control.follower_timestamp()
     if (oldest := _oldest_allowed(services, env, node, params)) is not None:
@@ -59,8 +59,8 @@ async def query_timestamp(
     params: Sequence[Any],
     tables: Sequence[int],
 ) -> Timestamp:
-    """The same where it is known which tables are read: `with_max_staleness` takes the newest that replicas here
-    have of these and of the catalogue."""
+    """Like `as_of_timestamp`, for a query whose tables are known. `with_max_staleness` picks the newest timestamp at
+    which nearby replicas can serve these tables and the catalog."""
     oldest = _oldest_allowed(services, env, node, params)
     if oldest is None:
         return as_of_timestamp(services, env, node, params)
@@ -69,12 +69,12 @@ async def query_timestamp(
 
 
 def leaves_choice(node: ast.Expr) -> bool:
-    """Whether any later time would do too."""
+    """Whether the expression also allows any later timestamp (`with_max_staleness`)."""
     return _is_call(node, "with_max_staleness", 1)
 
 
 def follower_function(services: SqlServices) -> CatalogFunction:
-    """`follower_read_timestamp()` in any other place."""
+    """Return `follower_read_timestamp()` for use outside AS OF SYSTEM TIME."""
 
     def at(_context: object) -> int:
         return physical_us(services.admin.control.follower_timestamp()) - EPOCH_2000_US
@@ -83,7 +83,7 @@ def follower_function(services: SqlServices) -> CatalogFunction:
 
 
 def _not_below(oldest: Timestamp, nearby: Timestamp, services: SqlServices) -> Timestamp:
-    """If leaseholders have to be asked, they may as well tell the present."""
+    """Return `nearby`, or the present if that is too old, because the leaseholders must then be asked anyway."""
     return nearby if nearby >= oldest else make_timestamp(services.wall_us())
 
 
@@ -94,7 +94,7 @@ def _is_call(node: ast.Expr, name: str, count: int) -> TypeGuard[ast.FunctionCal
 def _oldest_allowed(
     services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Any]
 ) -> Timestamp | None:
-    """By `with_max_staleness`; None for anything else."""
+    """Return the oldest timestamp that `with_max_staleness` allows, or None for any other expression."""
     if not _is_call(node, "with_max_staleness", 1):
         return None
     value = _constant(node.args[0], params)

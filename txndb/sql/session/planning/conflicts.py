@@ -1,4 +1,4 @@
-"""Words for a lost transaction: which table, which key."""
+"""Adds the table and key to the error of a transaction conflict."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from txndb.sql.types.ordering import key_form
 
 
 def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) -> None:
-    """Add table, index and key values to an error that knows only the key's bytes; nothing for keys of no table."""
+    """Add the table, index and key values to an error that has only the raw key, if that belongs to a table."""
     place = decode_table_prefix(error.key)
     if place is None:
         return
@@ -28,9 +28,9 @@ def describe_conflict(error: RetryError, catalog: Catalog, info: SessionInfo) ->
             try:
                 values = key_decoder(index.descending)(error.key, offset)
             except (ValueError, IndexError):
-                values = ()  # a span's bound, or only the beginning of a key
+                values = ()  # a span boundary, or only a key prefix
             if index.classes or any(key_form(type_by_oid(c.type_oid)) for c in columns if c.type_oid != 1042):
-                values = ()  # the key holds something else than the values
+                values = ()  # the key does not encode the values themselves
             if not info.authority(catalog).may_see(table, index.columns):
                 values = ()
             names = ", ".join(c.name for c in columns[: len(values)])

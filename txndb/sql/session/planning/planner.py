@@ -31,8 +31,8 @@ from txndb.sql.types.core import names_objects
 
 
 def must_fit(columns: tuple[ColumnInfo, ...] | None, told: tuple[ColumnInfo, ...] | None) -> None:
-    """0A000 unless a client that was told of the ones can read the others: of the same names and types, wherever they
-    come from."""
+    """Raise 0A000 unless `columns` have the same names and types as `told`, the columns that were described to the
+    client. Their source tables may differ."""
     if columns != told and [(c.name, c.type_oid, c.typmod) for c in columns or ()] != [
         (c.name, c.type_oid, c.typmod) for c in told or ()
     ]:
@@ -40,7 +40,7 @@ def must_fit(columns: tuple[ColumnInfo, ...] | None, told: tuple[ColumnInfo, ...
 
 
 def columns_of(found: Executable) -> tuple[ColumnInfo, ...] | None:
-    """The result's description, made once per plan."""
+    """Return the description of the result columns, which is built once per plan."""
     infos: tuple[ColumnInfo, ...] | None = found.infos
     if infos is None and found.output is not None:
         infos = found.infos = column_infos(found.output)
@@ -48,8 +48,8 @@ def columns_of(found: Executable) -> tuple[ColumnInfo, ...] | None:
 
 
 def promised_columns(found: Executable, source: Source) -> tuple[ColumnInfo, ...] | None:
-    """The result's description as the client has it. 0A000 where the table has changed since it was told: asked before
-    the statement runs, so that the client can prepare and run it again."""
+    """Return the result columns that were described to the client, or raise 0A000 if they have changed. This is checked
+    before the statement runs, so that the client can prepare and run it again."""
     columns, told = columns_of(found), source.told
     if told is None or told is columns:
         return columns
@@ -68,12 +68,12 @@ def only(source: Source, statements: list[ast.Statement]) -> ast.Statement:
 
 
 def may_run(found: Executable, block: Block) -> bool:
-    """Tell whether a valid plan may run without a newer lease. If so, what it uses is used from here on."""
+    """Return whether a valid plan may run without a newer lease, and if so add its read set to the block's."""
     return block.may_use(found.uses) and (not found.reads_catalog or block.may_read_catalog())
 
 
 class Planner:
-    """Of one session: its plans depend on who it is and on its search path."""
+    """Plans the statements of one session. Plans depend on the session's role and search path."""
 
     def __init__(self, context: SessionContext) -> None:
         self._context = context
@@ -81,7 +81,7 @@ class Planner:
         self._functions = context.functions
 
     def parse(self, source: Source) -> list[ast.Statement]:
-        """The statements of a source's text, located where it is wrong."""
+        """Parse a source's text, and add the position to a syntax error."""
         if source.node is not None:
             return [source.node]
         try:
@@ -98,7 +98,7 @@ class Planner:
         return source.node if source.node is not None else only(source, self._services.parsed(source.text))
 
     def locate(self, source: Source, error: TxndbError) -> None:
-        """Say where in the client's text an error is, and of which table a conflict."""
+        """Add the position in the client's text to an error, and the table to a conflict."""
         if error.position:
             error.position = source.original_position(error.position)
         if isinstance(error, RetryError) and error.key and not error.table:
@@ -115,7 +115,7 @@ class Planner:
         return found if found is not None and found.inputs.unchanged_in(catalog) else None
 
     def kept(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
-        """The same as `planned`, if there is a plan that can run at once."""
+        """Like `planned`, but return None unless a cached plan can run at once."""
         catalog = block.bound()
         found = self._kept(catalog, source) if catalog is not None else None
         if catalog is None or found is None or found.plan.wants_constants or not may_run(found, block):
@@ -124,7 +124,7 @@ class Planner:
         return catalog, found
 
     async def planned(self, source: Source, block: Block) -> tuple[Catalog, Executable]:
-        """The catalogue to run a query or data change with, and its compiled plan."""
+        """Return the catalog to run a query or DML statement with, and its compiled plan."""
         while True:
             catalog = block.bound() or await block.current_catalog()
             try:
@@ -136,8 +136,8 @@ class Planner:
                 await block.renew()
 
     def executable(self, catalog: Catalog, source: Source, block: Block) -> Executable:
-        """The compiled plan of a query or data change, from the cache or made now. What it uses is used in `block` from
-        here on; raises `CatalogOutdatedError` if it may not be used under its lease any more."""
+        """Return the cached or newly compiled plan of a query or DML statement, and add its read set to `block`. Raises
+        `CatalogOutdatedError` if the block's lease no longer allows that."""
         found = self._kept(catalog, source)
         if found is None:
             plan, uses, statement = self._plan(catalog, source, block)
@@ -171,7 +171,7 @@ class Planner:
                 self._services.plans.put(source.text, found.read_only)
 
     async def described(self, source: Source, block: Block) -> Plan:
-        """A plan that is not to be run: a statement may be prepared before the role is set that runs it."""
+        """Plan a statement only to describe it. It may be prepared before the role that runs it is set."""
         catalog = await block.tracking_catalog()
         return (await interruptible(partial(self._plan, catalog, source, block, to_run=False)))[0]
 
@@ -195,5 +195,5 @@ class Planner:
         except TxndbError:
             block.use(
                 frozenset(uses)
-            )  # what is wrong may be right in a newer catalogue, or in this one no more
+            )  # what is wrong may be right in a newer catalog, or in this one no more
             raise

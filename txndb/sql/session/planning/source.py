@@ -1,4 +1,4 @@
-"""A statement's text on its way to a plan: normalised, with its literals lifted."""
+"""A statement's text, normalised for the plan cache by turning its literals into parameters."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NORMALIZED_CHARS: Final = 512
 
 
 class Source:
-    """`text` is what is parsed and what plans are kept under."""
+    """A statement to plan. `text` is the input of the parser and the key of cached plans."""
 
     __slots__ = (
         "absent_params",
@@ -56,22 +56,22 @@ class Source:
         self.offset = offset
         self.empty = False
         self.plan: Plan | None = None
-        """By which it ran last."""
+        """The plan with which the statement last ran."""
         self.absent_params = 0
-        """How many parameters the text has that nobody gives: none may occur in the simple protocol."""
+        """The number of parameters in the text that have no value. The simple protocol allows none."""
         self.client_params = False
         """Whether parameters come from a client, so that each must get a type."""
         self.kinds: tuple[Any, ...] = ()
         self.param_types: tuple[SqlType | None, ...] = ()
         self.variables: Any = None
-        """Of a function's statement (`binder.variables`), whose plan is kept by the function alone."""
+        """The variables of a function's statement (`binder.variables`), whose plan only the function caches."""
         self.sql = ""
-        """What the client sent, if literals were lifted from it."""
+        """The client's original text, if literals were lifted from it."""
         self.told: tuple[ColumnInfo, ...] | None = None
-        """The result columns its client was told of; None if of none."""
+        """The result columns that were described to the client, if any."""
 
     def put_back(self, services: SqlServices) -> None:
-        """The statement with its literals in it, for this time and the next ones."""
+        """Put the lifted literals back into the statement, for this and later executions."""
         whole = make_source(services, self.sql, lift=False)
         if len(self.sql) <= NORMALIZED_CHARS:
             services.normalized.put(self.sql, Normalized(self.sql, 0, ()))
@@ -79,7 +79,7 @@ class Source:
         self.absent_params, self.kinds, self.param_types = PARAMETERS_MAX, ("absent",), ()
 
     def original_position(self, position: int) -> int:
-        """A position in `text` as one in what the client sent."""
+        """Map a position in `text` to the position in the client's original text."""
         if self.normalized is not None:
             position = self.normalized.original_position(position)
         return position + self.offset
