@@ -108,6 +108,8 @@ def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, pos
 
     if len(row.type.fields) != len(wanted):
         raise refused(f"Input has too {'few' if len(row.type.fields) < len(wanted) else 'many'} columns.")
+    if st.resolver and id(row) in st.resolver.rows:
+        st.resolver.note_constant(st.resolver.rows[id(row)][1], target)
     return made(row) if isinstance(row, MakeArray) else unless_null(row, made)
 
 

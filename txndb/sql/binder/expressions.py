@@ -649,7 +649,10 @@ class ExprBinder:
         items = [self._as_text(v) if v.type.oid == UNKNOWN.oid else v for v in self.values_of(node)]
         names = node.names or [f"f{at}" for at in range(1, len(items) + 1)]
         type_ = row_type(zip([item.type for item in items], names, strict=True))
-        return MakeArray(type_, tuple(items), node.names)
+        made = MakeArray(type_, tuple(items), node.names)
+        if resolver := self.st.resolving(node):
+            resolver.rows[id(made)] = made, node.pos
+        return made
 
     def _as_text(self, value: Expr) -> Expr:
         """A literal in a row is text, until a cast of the row gives it the type that a definition stores."""

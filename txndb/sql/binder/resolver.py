@@ -83,6 +83,8 @@ class Resolver:
         self.insert_columns: dict[int, tuple[str, ...]] = {}
         self.duplicates: dict[int, ast.Node] = {}
         """Nodes that were not bound because an equal one was."""
+        self.rows: dict[int, tuple[object, int]] = {}
+        """Bound row constructors by their identity, each with its position."""
         self.references: set[Reference] = set()
         """Dependencies that the tree does not show."""
         self._constants: dict[int, set[SqlType]] = {}
@@ -90,6 +92,7 @@ class Resolver:
         self._target: Any = None
 
     def note_constant(self, position: int, type_: SqlType) -> None:
+        """Record the type that a literal or a row constructor is coerced to."""
         self._constants.setdefault(position, set()).add(type_)
 
     def range_number(self, position: int) -> int:
@@ -201,9 +204,13 @@ class Resolver:
                 arg, type_ = self._store(syntax.arg), self._store(syntax.type)
                 is_typed = isinstance(arg, Node) and arg.kind == "constant" and arg.fields[0] == type_
                 return arg if isinstance(arg, Node) and is_typed else node("cast", arg, type_)
-            case ast.Collate(
-                arg=ast.Literal() as literal
-            ):  # it may have become a constant without a collation
+            case ast.RowExpr() if len(types := self._constants.get(syntax.pos, set())) == 1:
+                (row_type,) = types
+                items = [stored for item in syntax.items for stored in self._items(item)]
+                pairs = zip(attributes_of(self._catalog, row_type.oid), items, strict=True)
+                values = (part for column, item in pairs for part in (column.position, item))
+                return node("make composite", type_owner(row_type.oid), *values)
+            case ast.Collate(arg=ast.Literal() as literal):  # its type may have no collation
                 if any(type_.category != "S" for type_ in self._constants.get(literal.pos, ())):
                     return self._literal(literal)
             case ast.FieldSelect():

@@ -221,6 +221,12 @@ class Restorer:
     def _field(self, base: Value, owner_id: int, position: int) -> ast.FieldSelect:
         return ast.FieldSelect(self._load(base), self._name_of(owner_id, position))
 
+    def _make_composite(self, owner_id: int, *fields: Value) -> ast.RowExpr:
+        """An attribute that was added since is NULL."""
+        given = dict(zip(fields[::2], map(self._load, fields[1::2]), strict=True))
+        positions = [column.position for column in self.find(owner_id).columns if not column.hidden]
+        return ast.RowExpr(tuple(_as_one_value(given.get(at, ast.Literal("null", None))) for at in positions))
+
     def _qualifier(self, range_: Value) -> str:
         if range_ == "":
             return str(self.owner.name) if self.in_query else ""

@@ -7,6 +7,7 @@ turns it back into syntax. Most kinds of node mirror SQL's grammar (`binder.tree
     column(range, owner, position, slot)  a column of a FROM item. `owner` is the id of its relation or composite type,
                                         or 0 for the table that holds the definition
     field(base, owner, position)        an attribute of a composite value
+    make composite(owner, position, value, …)  a row constructor that is coerced to a composite type
     name of(owner, position)            a column that INSERT or UPDATE assigns
     attributes(owner)                   all attributes of the composite type that a function in FROM returns
     function(id)                        a user's function. A built-in one is stored by its name in pg_catalog
@@ -95,7 +96,7 @@ class Definition:
 
 
 _ID_FIELDS: Final = {
-    **dict.fromkeys(("relation", "name of", "attributes", "function", "type", "object"), 0),
+    **dict.fromkeys(("relation", "name of", "attributes", "make composite", "function", "type", "object"), 0),
     **dict.fromkeys(("column", "field"), 1),
 }
 """For each kind of node that refers to the catalog, the field that holds the id."""
