@@ -131,3 +131,15 @@ def test_the_stored_format_is_fixed():
         f"binary(>, column(1, {t}, 0, 0), constant(type(25, -1), x)), list(), None, False, list(), list()), "
         "list(), list(), None, None, False, list())"
     )
+
+
+def test_a_definition_whose_text_could_not_be_read_again_is_refused():
+    async def run():
+        db, session = await at_version_4()
+        create = "CREATE VIEW deep AS SELECT 1" + " UNION SELECT 1 EXCEPT SELECT 2" * 50
+        assert (await error_of(session, create)).code == "54001"
+        db.kv.version_in_use = 5
+        await rows(session, create)
+        assert await rows(session, "TABLE deep") == [(1,)]
+
+    run_async(run())

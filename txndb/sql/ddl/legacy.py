@@ -51,8 +51,9 @@ from txndb.sql.ddl.definitions import (
     define_query,
     define_when,
     row_binder,
+    unlocated,
 )
-from txndb.sql.parse import ast, parse_one
+from txndb.sql.parse import ast, parse, parse_one
 from txndb.sql.parse.walk import rebuilt
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.text.strings import quote_literal
@@ -190,6 +191,9 @@ def _with_texts(c: DdlContext, owner: Any) -> Descriptor:
             text = _serial_text(catalog, part)
         else:
             text = definition_sql(context, one, owner)
+        if one.tree and text != one.text:
+            with unlocated():  # the printed text can be nested deeper than the parser allows
+                parse(text if field in ("query", "sql_body") else f"SELECT {text}")
         return Definition(one.tree, one.references, text or " ")
 
     def uses(*definitions: Definition | None) -> tuple[int, ...]:
