@@ -39,7 +39,7 @@ def stored_value(catalog: Catalog, type_: SqlType, value: Any) -> Value:
         return node("label", value)
     if type_.name == "regtype":
         return node("type", value, -1)
-    return node("object" if catalog.by_id(value) else "label", value)
+    return node("object" if hasattr(catalog.by_id(value), "schema_id") else "label", value)
 
 
 def loaded_value(catalog: Catalog, type_: SqlType, stored: Value) -> Any:

@@ -33,6 +33,8 @@ from txndb.sql.types.core import SqlType, type_owner
 
 T = TypeVar("T")
 POSITION_SHIFT: Final = 32
+_BY_NAME: Final = ("regclass", "regrole", "regnamespace")
+"""Indexes, roles and schemas are outside the dependency graph, and an index gets a new id when it is rebuilt."""
 OWN_TABLE: Final = ""
 """The range of the table that holds the definition. Others that no FROM item defines are named, as "new" is."""
 
@@ -241,8 +243,8 @@ class Resolver:
             error.position = syntax.pos
             raise
         stored = stored_value(self._catalog, type_, value)
-        if type_.name == "regclass" and stored == node("label", value) and value >= FIRST_USER_ID:
-            stored = node("index name", str(syntax.value))  # the id of an index changes when it is rebuilt
+        if type_.name in _BY_NAME and stored == node("label", value) and value >= FIRST_USER_ID:
+            stored = node("by name", str(syntax.value))
         return node("constant", type_node(type_.base), stored)
 
     def _range(self, position: int, alias: str | None) -> Node:

@@ -160,7 +160,7 @@ class Restorer:
 
     def _constant(self, type_node: Any, stored: Value) -> ast.Expr:
         type_, name = type_by_oid(type_node.fields[0]), self._load(type_node)
-        if isinstance(stored, Node) and stored.kind == "index name":
+        if isinstance(stored, Node) and stored.kind == "by name":
             text = str(stored.fields[0])
         else:
             self._env = self._env or self.output_context()

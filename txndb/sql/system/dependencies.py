@@ -110,6 +110,10 @@ def pg_depend(view: View) -> Iterator[Row]:
         for source, target, automatic in dict.fromkeys(edges_of(found)):
             if source.part == "default" and not has_default(_column(found, source.key)):
                 continue
+            if (
+                target.object_id not in catalog.descriptors
+            ):  # a constant gave the oid of another database's object
+                continue
             is_identity = (
                 isinstance(found, SequenceDesc) and _column(catalog.by_id(target[0]), target.key).identity
             )
