@@ -13,7 +13,8 @@ turns it back into syntax. Most kinds of node mirror SQL's grammar (`binder.tree
     function(id)                        a user's function. A built-in one is stored by its name in pg_catalog
     type(oid, typmod)                   a type or a domain
     constant(type, value)               the value is text, or for types that the catalog defines one of:
-    label(number), object(id), by name(text), array(items), bounds(array, lower bounds), composite(position, value, position, value, …)
+    label(number), object(id), by name(text), array(items), bounds(array, lower bounds),
+    composite(position, value, position, value, …)
 """
 
 from __future__ import annotations
