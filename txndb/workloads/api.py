@@ -67,6 +67,8 @@ class QueryResult(Protocol):
 class SqlClient(Protocol):
     """One sequential client: it performs one operation at a time, on a gateway that it may change."""
 
+    locking: bool
+    """Whether the client runs read-only and READ COMMITTED transactions as ordinary read-write ones."""
     process: int
     """The process number under which operations are recorded. It changes after each unknown outcome."""
     rng: Random

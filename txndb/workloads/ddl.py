@@ -163,7 +163,10 @@ class Ddl:
             await dawdle()
             listed = (await client.statement(_X_COLUMN)).rows if style == 1 else None
             rows = (await client.statement(_EVERYTHING)).rows
-            if listed is not None and rows and [name for (name,) in listed] != [f"x{rows[0][-1]}"]:
+            is_snapshot = (
+                style == 1 and not client.locking
+            )  # a read-write transaction may see a newer catalog (D10)
+            if is_snapshot and rows and [name for (name,) in listed or ()] != [f"x{rows[0][-1]}"]:
                 self._problems.append(f"one snapshot lists the columns {listed} and has the row {rows[0]}")
             by_value = (await client.statement("SELECT k, v FROM items WHERE v >= $1 ORDER BY v", (0,))).rows
             probes = []

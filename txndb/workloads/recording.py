@@ -65,7 +65,7 @@ class RecordingClient(ABC):
         self._history = history
         self._count = count
         self._clients = clients
-        self._locking = locking
+        self.locking = locking
         self._connection: OpenConnection | None = None
         self._commit_sent = False
 
@@ -109,7 +109,7 @@ class RecordingClient(ABC):
 
     async def transaction(self, body: Callable[[], Awaitable[T]], begin: str = "BEGIN") -> T:
         """Run `body` between BEGIN and COMMIT, replaying it on the same connection when it loses (40001)."""
-        if self._locking and begin.endswith(("READ ONLY", "READ COMMITTED")):
+        if self.locking and begin.endswith(("READ ONLY", "READ COMMITTED")):
             begin = "BEGIN"
         for attempt in range(_ATTEMPTS_MAX):
             connection = await self._connected()
@@ -131,7 +131,7 @@ class RecordingClient(ABC):
 
     async def single(self, sql: str, params: tuple[Any, ...] = (), *, writes: bool = False) -> QueryResult:
         """One statement as a transaction of its own, retried when it loses."""
-        if self._locking and sql.startswith("SELECT"):
+        if self.locking and sql.startswith("SELECT"):
             return await self.transaction(lambda: self.statement(sql, params))
         for attempt in range(_ATTEMPTS_MAX):
             try:
