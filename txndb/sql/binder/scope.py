@@ -253,7 +253,7 @@ class BindContext:
 
 def target_schema_id(statement_catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
     """Return the id of the schema in which a new object is created. Raise 42501 without CREATE on it."""
-    path = [schema for schema in info.path_to_keep(statement_catalog) if schema != info.temporary]
+    path = [schema for schema in info.effective_path(statement_catalog) if schema != info.temporary]
     if name.schema is None and not path and set(info.search_path) - {info.temporary}:
         raise sql_error("3F000", "no schema has been selected to create in", position=name.pos)
     schema = name.schema or (path[0] if path else "public")

@@ -169,8 +169,8 @@ class SessionInfo(msgspec.Struct):
             raise error
         return found
 
-    def path_to_keep(self, catalog: Catalog) -> tuple[str, ...]:
-        """Return the search path for a stored definition. Schemas created or granted later cannot affect it."""
+    def effective_path(self, catalog: Catalog) -> tuple[str, ...]:
+        """Return the schemas of the search path that exist, and that the current user may use."""
         return tuple(
             one
             for one in self.usable(catalog, self.search_path)

@@ -30,6 +30,7 @@ from txndb.sql.ddl.backfill import without_primary_key
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.foreign_keys import referring, without
 from txndb.sql.ddl.indexes import without_unused
+from txndb.sql.ddl.partitioning.attach import without_child
 
 _LISTS: Final = {
     "foreign key": ("foreign_keys", "constraint {} on {}"),
@@ -148,9 +149,7 @@ def _remove_object(c: DdlContext, found: Descriptor) -> None:
             c.discard(found, index)
         for parent in map(c.catalog.by_id, found.parent_ids):
             if isinstance(parent, TableDesc):
-                c.apply(
-                    [replace(parent, child_ids=tuple(one for one in parent.child_ids if one != found.id))]
-                )
+                c.apply([without_child(parent, found.id)])
     elif isinstance(found, SequenceDesc):
         c.txn.delete(sequence_key(found.id))
         if isinstance(table := c.catalog.by_id(found.owner_table_id), TableDesc):
