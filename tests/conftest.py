@@ -49,6 +49,14 @@ def no_world_is_left() -> Iterator[None]:
         worlds.bury_worlds()
 
 
+@pytest.fixture(autouse=True)
+def ctrl_c_still_works() -> Iterator[None]:
+    """Fail a test that leaves its own SIGINT handler behind, because a later test that sends SIGINT would hang."""
+    yield
+    left = signal.signal(signal.SIGINT, signal.default_int_handler)
+    assert left is signal.default_int_handler, "the test has replaced the handler of SIGINT"
+
+
 @pytest.fixture(scope="session")
 def postgres_url() -> Iterator[str]:
     """A PostgreSQL of this test process; skips where it is not installed."""

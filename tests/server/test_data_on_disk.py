@@ -8,12 +8,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 import txndb
 from txndb.errors import StoreError
 from txndb.server import cachesize
-from txndb.server.cli import start
 from txndb.server.config import ConfigError, parse_cache
 from txndb.storage import rocks
 from txndb.storage.engine import WriteBatch
@@ -80,11 +78,6 @@ def test_the_cache_fits_a_container(tmp_path, monkeypatch) -> None:
     for text in ("100", "1 TB", "much", "-1GB"):
         with pytest.raises(ConfigError):
             parse_cache(text)
-
-
-def test_init_without_join_is_refused_for_it_would_found_a_cluster_on_every_empty_disk(tmp_path) -> None:
-    result = CliRunner().invoke(start, ["--data", str(tmp_path), "--init", "--clock", "none"])
-    assert result.exit_code == 1 and "--init needs --join" in result.output
 
 
 @pytest.mark.parametrize("file", ["systemd/node.env", "compose/compose.yaml", "kubernetes/txndb.yaml"])

@@ -184,3 +184,8 @@ def test_lists_are_parsed() -> None:
 def test_an_error_is_told_on_one_line() -> None:
     error = StoreError("refused\n\tIs it running?", hint="See\nthere.")
     assert explain(error) == "refused Is it running?. See there."
+
+
+def test_init_without_join_is_refused_for_it_would_found_a_cluster_on_every_empty_disk(tmp_path) -> None:
+    code, said = start("--data", str(tmp_path), "--init", "--clock", "none")
+    assert code == 1 and "--init needs --join" in said
